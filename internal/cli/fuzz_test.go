@@ -41,7 +41,7 @@ func (z *fuzzed) start(t testing.TB) {
 		t.Fatal(err)
 	}
 	z.n, err = startFor(context.Background(), z.dir, "auto.create.topics.enable=false", "offsets.topic.num.partitions=1",
-		"group.initial.rebalance.delay.ms=0", "log.segment.bytes=1048576", "log.index.size.max.bytes=4096")
+		"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "log.segment.bytes=1048576", "log.index.size.max.bytes=4096")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,6 +59,13 @@ func (z *fuzzed) start(t testing.TB) {
 		t.Fatalf("%v, %+v", err, resp)
 	}
 	z.topicID, z.requests = resp.Topics[0].TopicID, 0
+	// Asking for the coordinators makes their topics: without those no request would get as far as a group or a transaction.
+	for kind := range int8(2) {
+		find := kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "g", CoordinatorType: kind}
+		if _, err := z.ask(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false, 10*time.Second); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // stop checks that the node has let everything go that requests took.

@@ -193,6 +193,14 @@ func FuzzDecodeRecord(f *testing.F) {
 	f.Add(unhex(f, "0002 0002 6731"), unhex(f, "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00"))
 	f.Add(unhex(f, "0001 0002 6731 0006 6f7264657273 00000003"), unhex(f, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10"))
 	f.Add([]byte{0, 2}, []byte{})
+	// Of every type, with keys of one and of two strings, values whose lists and strings are all empty, of one, or null.
+	for typ := range byte(17) {
+		for _, key := range []string{"0001 67", "0001 67 0001 6d"} {
+			for _, value := range [][]byte{bytes.Repeat([]byte{1}, 96), bytes.Repeat([]byte{2}, 192), make([]byte, 32)} {
+				f.Add(append([]byte{0, typ}, unhex(f, key)...), append([]byte{0, 0}, value...))
+			}
+		}
+	}
 	f.Fuzz(func(t *testing.T, key, value []byte) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -204,6 +212,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		if err != nil {
 			return
 		}
+		NewShard(Config{}).Replay(0, -1, rec)
 		k, v, err := EncodeRecord(rec)
 		if errors.Is(err, ErrRecordField) {
 			return

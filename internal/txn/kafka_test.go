@@ -9,7 +9,7 @@ import (
 type keyValue struct{ key, value []byte }
 
 // kafkaRecords are the records of a segment, in order.
-func kafkaRecords(t *testing.T, segment []byte) []keyValue {
+func kafkaRecords(t testing.TB, segment []byte) []keyValue {
 	t.Helper()
 	var all []keyValue
 	for b, err := range record.Batches(segment) {

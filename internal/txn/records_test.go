@@ -7,8 +7,6 @@ import (
 	"os"
 	"reflect"
 	"testing"
-
-	"pgregory.net/rapid"
 )
 
 // unhex is bytes written in hexadecimal digits.
@@ -77,30 +75,41 @@ func TestE110_values_of_both_versions(t *testing.T) {
 	}
 }
 
-// Any bytes are decoded or refused, without a panic.
-func TestDecodeAnyBytes(t *testing.T) {
-	t.Parallel()
-	rapid.Check(t, func(t *rapid.T) {
-		key := append([]byte{0, 0}, rapid.SliceOfN(rapid.Byte(), 0, 20).Draw(t, "key")...)
-		value := append([]byte{0, rapid.Byte().Draw(t, "version") & 1}, rapid.SliceOfN(rapid.Byte(), 0, 200).Draw(t, "value")...)
-		if rec, known, err := DecodeRecord(key, value); err == nil && known {
-			if _, _, err := EncodeRecord(rec); err != nil {
-				t.Fatal(err)
-			}
+// FuzzDecodeRecord: any bytes are decoded or refused; what is decoded can be replayed, and reads the same when written again.
+func FuzzDecodeRecord(f *testing.F) {
+	for _, r := range kafkaRecords(f, kafkasSegment(f)) {
+		f.Add(r.key, r.value)
+	}
+	f.Fuzz(func(t *testing.T, key, value []byte) {
+		rec, known, err := DecodeRecord(key, value)
+		if err != nil || !known {
+			return
+		}
+		NewShard(Config{}).Replay(0, -1, rec)
+		key, value, err = EncodeRecord(rec)
+		if errors.Is(err, ErrRecordField) {
+			return
+		}
+		if again, _, err2 := DecodeRecord(key, value); err != nil || err2 != nil || !reflect.DeepEqual(rec, again) {
+			t.Fatalf("%+v is read again as %+v: %v, %v", rec, again, err, err2)
 		}
 	})
+}
+
+func kafkasSegment(t testing.TB) []byte {
+	segment, err := os.ReadFile("../../test/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return segment
 }
 
 func TestKafkasSegment(t *testing.T) {
 	// Every record of a segment of __transaction_state that Apache Kafka 4.4 wrote is decoded, and encoded to the very
 	// bytes that Kafka wrote; of several topics, which Kafka has in no order, to as many.
 	t.Parallel()
-	segment, err := os.ReadFile("../../test/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
-	if err != nil {
-		t.Fatal(err)
-	}
 	states := map[State]int{}
-	records := kafkaRecords(t, segment)
+	records := kafkaRecords(t, kafkasSegment(t))
 	for i, r := range records {
 		rec, known, err := DecodeRecord(r.key, r.value)
 		if err != nil || !known {
