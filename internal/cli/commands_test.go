@@ -253,7 +253,7 @@ func TestConfigs(t *testing.T) {
 	}
 	fails(t, 1, []string{"config", "get", "-t", "t-config", "retention.msec"}, "no setting is called retention.msec", "--all")
 	ok(t, "", "config", "set", "-t", "t-config", "--delete", "retention.ms")
-	if got := asJSON[[]configView](t, "config", "get", "-t", "t-config"); len(got) != 0 {
+	if got := asJSON[[]configView](t, "config", "get", "-t", "t-config"); len(got) != 1 || got[0].Name != "min.insync.replicas" { // the cluster's, since it began
 		t.Errorf("%+v", got)
 	}
 	if got := asJSON[[]configView](t, "config", "get", "--broker", "1", "--all"); len(got) < 200 {

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry"
 )
 
@@ -112,6 +113,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 		return err
 	}
 	n.announce()
+	n.warnOfOverriddenSettings()
 	logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", time.Since(started).Round(time.Millisecond).String())
 
 	var failure error
@@ -150,5 +152,22 @@ func (n *node) announce() {
 	}
 	for _, l := range n.config.ControllerListeners() {
 		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))
+	}
+}
+
+// warnOfOverriddenSettings names the settings that the node was started with and that have no effect, because the cluster
+// holds another value. A cluster holds min.insync.replicas from its first start on (KIP-966), without anybody setting it.
+func (n *node) warnOfOverriddenSettings() {
+	if n.broker == nil {
+		return
+	}
+	cluster, ok := n.broker.Image().ConfigResources().Get(metadata.ConfigResource{Type: metadata.ResourceBroker})
+	if !ok {
+		return
+	}
+	for name, value := range cluster.All() {
+		if given, ok := n.config.Given(name); ok && given != value {
+			n.logger.Warn("setting has no effect: the cluster-wide value goes before it", "name", name, "change_it_with", "stele config set --all-brokers "+name+"=VALUE")
+		}
 	}
 }

@@ -280,21 +280,42 @@ func TestLostConnectionIsEvidence(t *testing.T) {
 	}
 }
 
-// A sole replica that is killed and comes back: it stays in the ISR, its leader epoch rises by two, and it is
-// not an unclean election.
+// A sole replica that is killed and comes back: it is the last known leader, or without eligible leaders stays in the
+// ISR; its leader epoch rises by two, and it is not an unclean election.
 func TestSoleReplicaRestart(t *testing.T) {
 	t.Parallel()
-	k := newCluster(t)
-	k.start(1)
-	k.topic("t", []int32{1})
-	k.c.BrokerConnectionLost(k.now, 1)
-	k.must(k.c.RegisterBroker(k.at(), registration(1, 2)))
-	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || p.LeaderEpoch != 1 || !slices.Equal(p.ISR, []int32{1}) {
-		t.Errorf("gone: %+v", p)
+	for _, k := range []*cluster{newCluster(t), newCluster(t).withoutELR()} {
+		k.start(1)
+		k.topic("t", []int32{1})
+		k.c.BrokerConnectionLost(k.now, 1)
+		k.must(k.c.RegisterBroker(k.at(), registration(1, 2)))
+		p := k.partition("t", 0)
+		awaited := p.ISR
+		if k.c.Image().ELREnabled() {
+			awaited = p.LastKnownELR
+		}
+		if p.Leader != metadata.NoLeader || p.LeaderEpoch != 1 || !slices.Equal(awaited, []int32{1}) {
+			t.Errorf("gone: %+v", p)
+		}
+		k.must(k.heartbeat(1, nil))
+		if p := k.partition("t", 0); p.Leader != 1 || p.LeaderEpoch != 2 || p.RecoveryState != metadata.Recovered || p.PartitionEpoch != 2 || !slices.Equal(p.ISR, []int32{1}) {
+			t.Errorf("back: %+v", p)
+		}
 	}
-	k.must(k.heartbeat(1, nil))
-	if p := k.partition("t", 0); p.Leader != 1 || p.LeaderEpoch != 2 || p.RecoveryState != metadata.Recovered || p.PartitionEpoch != 2 {
-		t.Errorf("back: %+v", p)
+}
+
+// An eligible replica whose log was lost and is begun anew in a sound directory is not eligible any more.
+func TestReplicaBegunAnewIsNotEligible(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t, "min.insync.replicas=2")
+	k.start(1, 2)
+	topic := k.topic("t", []int32{1, 2})
+	for _, dir := range []metadata.UUID{metadata.DirLost, dirOf(2)} {
+		k.must(k.assignDirectory(2, k.broker(2).Epoch, topic.ID, dir, 0))
+	}
+	k.fence(1)
+	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || !slices.Equal(p.ELR, []int32{1}) {
+		t.Errorf("%+v", p)
 	}
 }
 
@@ -331,13 +352,7 @@ func TestM030_directories(t *testing.T) {
 	if p := k.partition("t", 0); !slices.Equal(p.Directories, []metadata.UUID{metadata.DirUnassigned, dirOf(2)}) {
 		t.Fatalf("%+v", p)
 	}
-	assign := func(broker int32, epoch int64, topic, dir metadata.UUID, partition int32) Result {
-		req := kmsg.NewPtrAssignReplicasToDirsRequest()
-		req.BrokerID, req.BrokerEpoch = broker, epoch
-		req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dir, Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
-			{TopicID: topic, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: partition}}}}}}
-		return k.c.AssignReplicasToDirs(k.at(), req)
-	}
+	assign := k.assignDirectory
 	epoch := k.broker(1).Epoch
 	k.topic("of2", []int32{2})
 	of2, _ := k.c.Image().Topic("of2")
@@ -400,7 +415,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 func TestM005_bootstrap_records(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	if got := kinds(k.log); got != "BeginTransaction FeatureLevel FeatureLevel FeatureLevel EndTransaction" {
+	if got := kinds(k.log); got != "BeginTransaction FeatureLevel FeatureLevel FeatureLevel FeatureLevel Config EndTransaction" {
 		t.Error(got)
 	}
 	if k.c.Image().MetadataVersion() != metadata.LevelLatest {

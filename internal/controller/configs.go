@@ -261,10 +261,32 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 		if resource.Type == metadata.ResourceTopic {
 			topic = resource.Name
 		}
-		recs = append(recs, &metadata.ClearELRRecord{TopicName: topic})
+		recs = append(recs, o.clearELR(topic)...)
 	}
 	o.add(recs...)
 	return nil
+}
+
+// clearELR forgets the eligible leaders of a topic, "" for all: under another min.insync.replicas a high watermark may
+// pass what they have. Partitions with an empty ISR get theirs back, since nobody moves their high watermark. In Kafka
+// these stay without a leader until somebody asks for an unclean election.
+func (o *op) clearELR(name string) []metadata.Record {
+	recs := []metadata.Record{&metadata.ClearELRRecord{TopicName: name}}
+	restore := func(topic *metadata.Topic, p *metadata.Partition) {
+		if len(p.ISR) == 0 && len(p.ELR)+len(p.LastKnownELR) > 0 {
+			rec := metadata.NewPartitionChange(topic.ID, p.ID)
+			rec.EligibleLeaderReplicas, rec.LastKnownELR = orEmpty(p.ELR), orEmpty(p.LastKnownELR)
+			recs = append(recs, rec)
+		}
+	}
+	if name == "" {
+		o.eachPartition(restore)
+	} else if topic, ok := o.img.Topic(name); ok {
+		for _, p := range topic.Partitions().All() {
+			restore(topic, p)
+		}
+	}
+	return recs
 }
 
 func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]string, changes []configChange) *Error {

@@ -386,7 +386,7 @@ func checkPartitions(t *rapid.T, img *metadata.Image) {
 	t.Helper()
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
-			if len(p.ISR) == 0 || !containsAll(p.Replicas, p.ISR) || len(p.Directories) != len(p.Replicas) {
+			if len(p.ISR) == 0 && (!img.ELREnabled() || len(p.LastKnownELR) == 0) || !containsAll(p.Replicas, p.ISR) || len(p.Directories) != len(p.Replicas) {
 				t.Fatalf("%s: %+v", topic.Name, p)
 			}
 			if p.Leader == metadata.NoLeader {
@@ -417,6 +417,24 @@ func sameImage(t *rapid.T, got *metadata.Image, recs []metadata.Record) {
 	for id, w := range want.Brokers().All() {
 		if g, ok := got.Broker(id); !ok || g.RegisteredAt != w.RegisteredAt {
 			t.Fatalf("broker %d: registered at %+v, want %d", id, g, w.RegisteredAt)
+		}
+	}
+}
+
+// min.insync.replicas is lowered during an outage, as operators do: the eligible replica that comes back is elected.
+func TestMinISRChangeKeepsEligibleLeadersOfLeaderlessPartitions(t *testing.T) {
+	t.Parallel()
+	lower := configOp{kmsg.IncrementalAlterConfigOpSet, "min.insync.replicas", new("1")}
+	for _, req := range []*kmsg.IncrementalAlterConfigsRequest{incremental(2, "t", lower), incremental(4, "", lower)} {
+		k := newCluster(t, "min.insync.replicas=2")
+		k.start(1, 2)
+		k.topic("t", []int32{1, 2})
+		k.fence(2)
+		k.fence(1)
+		k.must(k.c.IncrementalAlterConfigs(k.at(), req))
+		k.unfence(2)
+		if p := k.partition("t", 0); p.Leader != 2 || p.RecoveryState != metadata.Recovered {
+			t.Errorf("%+v", p)
 		}
 	}
 }

@@ -143,7 +143,7 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 	k.unfence(2)
 	k.fence(1)
 	for _, topic := range []string{"permits", "waits"} {
-		if p := k.partition(topic, 0); p.Leader != metadata.NoLeader || !slices.Equal(p.ISR, []int32{1}) {
+		if p := k.partition(topic, 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 || !slices.Equal(p.ELR, []int32{1}) {
 			t.Fatalf("%s: %+v", topic, p)
 		}
 	}

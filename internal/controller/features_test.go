@@ -63,7 +63,7 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 	t.Parallel()
 	on := featureUpdate{metadata.FeatureELR, 1, 1}
 	at := func(level int16) *cluster {
-		k := everyFeature(newCluster(t, "min.insync.replicas=2"))
+		k := everyFeature(newCluster(t, "min.insync.replicas=2").withoutELR())
 		k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: level}})
 		return k
 	}

@@ -37,6 +37,23 @@ func newCluster(t testing.TB, sets ...string) *cluster {
 	return k
 }
 
+// withoutELR makes it a cluster that has never kept eligible leader replicas.
+func (k *cluster) withoutELR() *cluster {
+	k.replay([]metadata.Record{
+		&metadata.FeatureLevelRecord{Name: metadata.FeatureELR},
+		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas"},
+	})
+	return k
+}
+
+func (k *cluster) assignDirectory(broker int32, epoch int64, topic, dir metadata.UUID, partition int32) Result {
+	req := kmsg.NewPtrAssignReplicasToDirsRequest()
+	req.BrokerID, req.BrokerEpoch = broker, epoch
+	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dir, Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
+		{TopicID: topic, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: partition}}}}}}
+	return k.c.AssignReplicasToDirs(k.at(), req)
+}
+
 func (k *cluster) at() At { return At{Now: k.now, Next: k.next} }
 
 // apply appends the records of a result and returns it.

@@ -163,7 +163,10 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 			}
 		}
 		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && b.mayLead(b.targetLast[0]) {
-			return b.targetLast[0], false
+			// Where it is the only replica no other can have had more, so this election loses nothing. Kafka calls it
+			// unclean all the same, and a single node would raise that alarm for each partition after each kill.
+			b.isr = []int32{b.targetLast[0]}
+			return b.targetLast[0], len(b.replicas) == 1
 		}
 	}
 	if b.how == electUnclean {

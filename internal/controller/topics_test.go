@@ -288,7 +288,7 @@ func TestM051_elect_leaders(t *testing.T) {
 		t.Error(r.Reply)
 	}
 	k.must(k.heartbeat(2, func(h *kmsg.BrokerHeartbeatRequest) { h.WantFence = true }))
-	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || !slices.Equal(p.ISR, []int32{2}) {
+	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 || !slices.Equal(p.ELR, []int32{2}) {
 		t.Fatalf("%+v", p)
 	}
 	if r := elect(1, of(0)); !errors.Is(outcome(r, 0), ErrEligibleLeadersNotAvailable) {

@@ -224,6 +224,9 @@ func FuzzDecodeRecord(f *testing.F) {
 		if o, ok := rec.(*OffsetCommitRecord); ok && o.Value != nil && (o.Value.ExpireTimestamp >= 0 || o.Value.ExpireTimestamp < -1) {
 			return // a version that holds less is written
 		}
+		if _, retired := rec.(*ConsumerPartitionsRecord); retired {
+			return // only its tombstone is ever written
+		}
 		if !reflect.DeepEqual(rec, again) {
 			t.Fatalf("%+v is read again as %+v", rec, again)
 		}

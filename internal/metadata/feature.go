@@ -127,7 +127,7 @@ func SupportedFeatures() []Feature {
 }
 
 var features = []Feature{
-	{FeatureELR, 0, 1, 0, LevelELRByDefault},
+	{FeatureELR, 0, 1, 1, LevelELRByDefault},
 	{FeatureGroup, 0, 1, 1, 22},
 	{FeatureKRaftVersion, 0, 1, 0, LevelMin},
 	{FeatureMetadataVersion, int16(LevelMin), int16(LevelLatest), int16(LevelLatest), LevelMin},

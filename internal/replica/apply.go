@@ -290,7 +290,11 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	if path, found := m.o.Dirs.Holds(tp); found {
 		return path, nil
 	}
-	if assigned == metadata.DirMigrating || !slices.Contains(a.state.ISR, m.o.BrokerID) {
+	countedOn := a.state.ISR
+	if len(countedOn) == 0 { // the next leader is one of these (KIP-966)
+		countedOn = slices.Concat(a.state.ELR, a.state.LastKnownELR)
+	}
+	if assigned == metadata.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
 		return "", nil
 	}
 	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: ErrDirectoryMissing}

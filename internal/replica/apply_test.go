@@ -526,16 +526,18 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	}
 	n := newNode(t, with)
 	id := topicID("t")
-	part := func(p int32, isr []int32, dir metadata.UUID) metadata.Record {
+	part := func(p int32, isr []int32, dir metadata.UUID) *metadata.PartitionRecord {
 		return &metadata.PartitionRecord{TopicID: id, PartitionID: p, Replicas: []int32{1, 2}, ISR: isr, Leader: -1, PartitionEpoch: 3,
 			Directories: []metadata.UUID{dir, {9}}}
 	}
 	if _, err := n.m.o.Dirs.Create(log.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
 		t.Fatal(err)
 	}
+	eligible, lastKnown := part(5, nil, gone), part(6, nil, gone)
+	eligible.EligibleLeaderReplicas, lastKnown.LastKnownELR = []int32{1}, []int32{1}
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, metadata.DirLost),
-		part(3, []int32{1}, gone), part(4, []int32{1}, metadata.DirMigrating))
-	for p, missing := range []bool{true, false, true, false, false} {
+		part(3, []int32{1}, gone), part(4, []int32{1}, metadata.DirMigrating), eligible, lastKnown)
+	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
 		var storage *log.StorageError
 		if errors.Is(err, ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
@@ -544,7 +546,7 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	}
 	close(told)
 	for p := range told {
-		if p == 0 || p == 2 {
+		if p == 0 || p == 2 || p > 4 {
 			t.Errorf("the controller is told that t-%d has moved", p)
 		}
 	}

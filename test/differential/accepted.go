@@ -174,18 +174,6 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 19 && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 17
 		}},
-	{"eligible-leaders", "min.insync.replicas with eligible leader replicas, which Kafka turns on in a new cluster: a cluster-wide value, and none for single brokers", "served, and off in a new cluster", always,
-		func(f Finding) bool {
-			switch f.Key {
-			case 18:
-				return f.at("FinalizedFeatures[]", "FinalizedFeatures[] (count)") && f.Stele == absent && f.kafkaText("Name") == "eligible.leader.replicas.version"
-			case 19, 32:
-				return f.eitherText("Name") == "min.insync.replicas" || f.Stele == absent && strings.Contains(f.Kafka, `"min.insync.replicas"`) || f.ends("ConfigSynonyms[] (count)") && strings.Contains(f.kafkaText("Name"), "min.insync.replicas")
-			case 44:
-				return f.ends("ErrorCode", "ErrorMessage") && alters(f.Request, "min.insync.replicas")
-			}
-			return false
-		}},
 	{"unknown-operation", "an operation of IncrementalAlterConfigs that does not exist: Kafka answers UNKNOWN_SERVER_ERROR", "INVALID_REQUEST", always,
 		func(f Finding) bool {
 			return f.Key == 44 && f.kafkaInt("ErrorCode") == -1 && f.steleInt("ErrorCode") == 42

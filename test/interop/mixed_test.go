@@ -363,7 +363,7 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, feature := range []string{"eligible.leader.replicas", "group", "share", "streams", "transaction"} {
+	for _, feature := range []string{"group", "share", "streams", "transaction"} {
 		kafka.FormatArgs = append(kafka.FormatArgs, "--feature", feature+".version=0")
 	}
 	const cluster = "c3RlbGUtYW5kLWthZmthQQ"

@@ -61,7 +61,7 @@ func newThree(ctx context.Context, t *testing.T, kafka bool) (*three, error) {
 			if err != nil {
 				return nil, err
 			}
-			for _, feature := range []string{"eligible.leader.replicas", "group", "share", "streams", "transaction"} {
+			for _, feature := range []string{"group", "share", "streams", "transaction"} {
 				n.FormatArgs = append(n.FormatArgs, "--feature", feature+".version=0")
 			}
 			foreign[i], c.nodes[i] = n, n

@@ -307,10 +307,6 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 			if given[want.Name] || entry.Source == kmsg.ConfigSourceStaticBrokerConfig || want.Source == int8(kmsg.ConfigSourceStaticBrokerConfig) {
 				continue
 			}
-			// Kafka's recorder had finalized eligible.leader.replicas.version, which writes this one for all brokers.
-			if want.Name == "min.insync.replicas" {
-				continue
-			}
 			var synonyms, theirs []string
 			for _, s := range entry.ConfigSynonyms {
 				synonyms = append(synonyms, s.Name)

@@ -208,7 +208,11 @@ func TestM005_first_records(t *testing.T) {
 			t.Errorf("%+v", f)
 		}
 	}
-	if _, ok := all[i].record.(*metadata.EndTransactionRecord); !ok || i < 2 {
+	if c, ok := all[i].record.(*metadata.ConfigRecord); !ok || c.Name != "min.insync.replicas" || i < 2 {
+		t.Fatalf("record %d is %+v", i, all[i].record)
+	}
+	i++
+	if _, ok := all[i].record.(*metadata.EndTransactionRecord); !ok {
 		t.Fatalf("record %d is %T", i, all[i].record)
 	}
 	if c, ok := all[i+1].record.(*metadata.RegisterControllerRecord); !ok || c.ControllerID != 1 || len(c.EndPoints) != 1 {

@@ -288,11 +288,7 @@ func TestM058_replicas_that_are_away(t *testing.T) {
 			offline := func(want ...int32) bool { return version < 5 || slices.Equal(p.OfflineReplicas, want) }
 			switch *found.Topic {
 			case "alone":
-				wantISR := []int32{77}
-				if version == 0 {
-					wantISR = nil
-				}
-				if p.Leader != -1 || p.ErrorCode != 5 || version >= 7 && p.LeaderEpoch != 1 || !slices.Equal(p.ISR, wantISR) || !offline(77) {
+				if p.Leader != -1 || p.ErrorCode != 5 || version >= 7 && p.LeaderEpoch != 1 || len(p.ISR) > 0 || !offline(77) {
 					t.Errorf("v%d alone: %+v", version, p)
 				}
 			case "both":

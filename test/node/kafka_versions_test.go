@@ -23,9 +23,6 @@ var featuresNotYet = map[string]string{
 	"share.version": "share groups", "streams.version": "streams groups",
 }
 
-// offByDefault are features that are served and that a new cluster of Kafka's begins with, and one of ours does not.
-var offByDefault = map[string]string{"eligible.leader.replicas.version": "has to be turned on"}
-
 // recordedVersions is what Apache Kafka answered to ApiVersions.
 func recordedVersions(t *testing.T, name string, version int16) *kmsg.ApiVersionsResponse {
 	t.Helper()
@@ -106,7 +103,7 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 	for _, f := range kafka.FinalizedFeatures {
 		got, ok := finalized[f.Name]
 		delete(finalized, f.Name)
-		if why := featuresNotYet[f.Name] + offByDefault[f.Name]; ok == (why != "") || ok && got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
+		if why := featuresNotYet[f.Name]; ok == (why != "") || ok && got != [2]int16{f.MinVersionLevel, f.MaxVersionLevel} {
 			t.Errorf("v%d: feature %s is finalized at %v, there %t, at Kafka at %d", ours.Version, f.Name, got, ok, f.MaxVersionLevel)
 		}
 	}

@@ -539,16 +539,3 @@ func (c *cluster) equal(topic string, end int64, brokers ...int32) []byte {
 	})
 	return all
 }
-
-// eligibleLeaders turns KIP-966 on.
-func (c *cluster) eligibleLeaders() {
-	c.t.Helper()
-	req := kmsg.NewPtrUpdateFeaturesRequest()
-	update := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-	update.Feature, update.MaxVersionLevel, update.UpgradeType = "eligible.leader.replicas.version", 1, 1
-	req.FeatureUpdates = append(req.FeatureUpdates, update)
-	resp := must[*kmsg.UpdateFeaturesResponse](c, 0, req)
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		c.t.Fatalf("%v: %v", err, resp.ErrorMessage)
-	}
-}

@@ -163,7 +163,7 @@ func TestE055_no_unclean_election(t *testing.T) {
 	t.Parallel()
 	c := unclean(t, "false")
 	c.brokers[2].start()
-	c.led("t", -1, 1)
+	c.led("t", -1)
 	if _, err := c.produce(2, "t", -1, "c", 90, 1); !kerr.IsRetriable(err) {
 		t.Errorf("produce: %v", err)
 	}
@@ -202,7 +202,6 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 func TestE068_eligible_leaders(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.eligibleLeaders()
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	c.equal("t", 5, 1, 2, 3)
@@ -244,7 +243,6 @@ func TestE068_eligible_leaders(t *testing.T) {
 func TestE069_the_last_known_leader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
-	c.eligibleLeaders()
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	c.brokers[3].stop()

@@ -307,8 +307,8 @@ func (w *world) run() {
 	if !w.prepare() {
 		return
 	}
-	if w.eligible {
-		w.enableEligible()
+	if !w.eligible {
+		w.disableEligible()
 	}
 	w.startClients()
 	w.startAdmin()
@@ -357,15 +357,15 @@ func (w *world) prepare() bool {
 	return false
 }
 
-// enableEligible turns eligible leader replicas on.
-func (w *world) enableEligible() {
+// disableEligible turns eligible leader replicas off.
+func (w *world) disableEligible() {
 	c := w.newClient("features", 98)
 	defer c.close()
 	for range 10 {
 		req := kmsg.NewPtrUpdateFeaturesRequest()
 		req.TimeoutMillis = 3000
 		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-		f.Feature, f.MaxVersionLevel, f.UpgradeType = metadata.FeatureELR, 1, 1
+		f.Feature, f.MaxVersionLevel, f.UpgradeType = metadata.FeatureELR, 0, 2
 		req.FeatureUpdates = append(req.FeatureUpdates, f)
 		resp, err := c.ask(context.Background(), c.anyNode(), 5*time.Second, req)
 		if err == nil && resp.(*kmsg.UpdateFeaturesResponse).ErrorCode == 0 {
@@ -376,7 +376,7 @@ func (w *world) enableEligible() {
 		}
 		time.Sleep(time.Second)
 	}
-	w.fail(errors.New("eligible leader replicas cannot be turned on"))
+	w.fail(errors.New("eligible leader replicas cannot be turned off"))
 }
 
 func (w *world) createTopic(c *client, k *topicKind) error {

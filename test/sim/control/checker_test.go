@@ -30,8 +30,10 @@ type checker struct {
 	leads map[lead]int32
 	// claims wait for the end of the step, late ones, of a process that ended in it, until the truth has come so far.
 	claims, late []claim
-	voters       []metadata.VotersEntry // as of the last change that was committed
-	blocks       map[int64]bool         // starts of blocks of producer ids that were given out
+	voters       []metadata.VotersEntry  // as of the last change that was committed
+	blocks       map[int64]bool          // starts of blocks of producer ids that were given out
+	brokerEpochs map[int64]metadata.UUID // the incarnation that got each
+	topicIDs     map[metadata.UUID]bool
 	looks        int
 }
 
@@ -48,7 +50,8 @@ type lead struct {
 }
 
 func newChecker(w *world) *checker {
-	return &checker{w: w, image: metadata.EmptyImage(), first: map[int32]int64{}, leaders: map[int32]int32{}, leads: map[lead]int32{}, blocks: map[int64]bool{}}
+	return &checker{w: w, image: metadata.EmptyImage(), first: map[int32]int64{}, leaders: map[int32]int32{}, leads: map[lead]int32{}, blocks: map[int64]bool{},
+		brokerEpochs: map[int64]metadata.UUID{}, topicIDs: map[metadata.UUID]bool{}}
 }
 
 // after looks at a controller after its turn.
@@ -137,6 +140,7 @@ func (k *checker) take(s *server, b record.Batch) {
 				k.w.fail("the record at offset %d: %v", offset, err)
 				return
 			}
+			k.unique(rec)
 			offset++
 		}
 	}
@@ -148,6 +152,22 @@ func (k *checker) take(s *server, b record.Batch) {
 	k.w.mark("committed", b.BaseOffset(), int64(b.PartitionLeaderEpoch()), int64(b.CRC()))
 	k.w.counts["batches committed"]++
 	k.cluster(before, k.image, delta)
+}
+
+// unique demands that no broker epoch and no topic id is given out twice.
+func (k *checker) unique(rec metadata.Record) {
+	switch r := rec.(type) {
+	case *metadata.RegisterBrokerRecord:
+		if other, ok := k.brokerEpochs[r.BrokerEpoch]; ok && other != r.IncarnationID {
+			k.w.fail("broker epoch %d is given to incarnations %s and %s", r.BrokerEpoch, other, r.IncarnationID)
+		}
+		k.brokerEpochs[r.BrokerEpoch] = r.IncarnationID
+	case *metadata.TopicRecord:
+		if k.topicIDs[r.TopicID] {
+			k.w.fail("topic id %s is given again, to %s", r.TopicID, r.Name)
+		}
+		k.topicIDs[r.TopicID] = true
+	}
 }
 
 // control follows changes of the voters.
@@ -199,7 +219,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 				k.w.fail("%s-%d: epochs %d/%d with leader %d follow %d/%d with leader %d", topic.Name, number, p.LeaderEpoch, p.PartitionEpoch, p.Leader, was.LeaderEpoch, was.PartitionEpoch, was.Leader)
 			}
 			// A move that ends with the leader's own word lets a replica in and makes it the leader at once.
-			clean := was.Reassigning() || p.Leader == was.Leader || slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
+			clean := was.Reassigning() || len(p.Replicas) == 1 || p.Leader == was.Leader || slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
 			if p.Leader != metadata.NoLeader && !clean && p.RecoveryState != metadata.Recovering {
 				k.w.fail("%s-%d: %d is elected, which was not in sync (%v) nor eligible (%v), as if nothing could be lost", topic.Name, number, p.Leader, was.ISR, was.ELR)
 			}

@@ -218,9 +218,10 @@ func number(t *testing.T, name string, def uint64) uint64 {
 	return n
 }
 
-func TestControlSim(t *testing.T) {
-	// Whatever network, disks, processes and administrators do, after every step: one leader for each partition and epoch,
+func TestM060_ControlSim(t *testing.T) {
+	// Whatever network, disks, clocks, processes and administrators do, after every step: one leader for each partition and epoch,
 	// no committed record lost or changed, one active controller in each epoch, every broker's image a prefix of the truth;
+	// every broker epoch and topic id unique;
 	// what is answered is committed, and was computed on the truth, under the broker's present epoch. Healed, the cluster comes
 	// to rest, and what administrators have seen is linearizable. SEEDS says how many runs, SEED runs one alone, FROM says
 	// where to begin.
@@ -233,7 +234,7 @@ func TestControlSim(t *testing.T) {
 	for seed := first; seed < first+runs; seed++ {
 		w := run(t, seed, troubleFor)
 		if w.err != nil {
-			t.Fatalf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestControlSim -count=1", seed, w.err, w.report(), totals(w.counts), seed)
+			t.Fatalf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed, w.err, w.report(), totals(w.counts), seed)
 		}
 		for name, n := range w.counts {
 			sum[name] += n

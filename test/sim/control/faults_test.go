@@ -40,6 +40,16 @@ func (w *world) trouble() {
 		s.post(func() error { return s.core.VoterGone(gone.voter()) })
 	})
 	w.repeat(3*time.Second, 12*time.Second, w.changeVoters)
+	w.repeat(15*time.Second, 45*time.Second, w.jumpClock)
+}
+
+// jumpClock sets the clock of a running controller forth, beyond every session, or back.
+func (w *world) jumpClock() {
+	s, by := w.victim(), w.between(0, 30*time.Second)-8*time.Second
+	w.count("clock jumps")
+	w.note("the clock of controller %d jumps by %v", s.id, by)
+	s.shown += by
+	s.sleep()
 }
 
 func (w *world) server() *server { return w.servers[pick(w.loop, w.serverIDs)] }
