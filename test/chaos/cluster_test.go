@@ -4,78 +4,153 @@ package chaos
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// cluster is three nodes, each broker and controller, and front, by which clients reach whoever is there.
+// cluster is three nodes, each broker and controller, that know each other and are known to clients by proxies, so that
+// every link can be cut. Node i is party i+1 of the network; clients are party 0.
 type cluster struct {
-	t     *testing.T
-	nodes []*node
-	front *node
+	t       *testing.T
+	nodes   []*node
+	front   *node // no process: its clients reach whoever is there
+	network *network
+	proxies [][]*proxy // of each node: for brokers' requests, for controllers'
+	disks   []string   // of each node: a file system of its own
+	repairs []func()   // what heal has to undo
 }
 
+// clusterDiskMiB is the size of each node's disk. It is in memory, and takes only what is written.
+const clusterDiskMiB = 8 << 10
+
+// newCluster prepares the nodes. A session and the lag of a replica run out after 3 s, so that a short fault has consequences.
 func newCluster(t *testing.T, settings ...string) *cluster {
-	c := &cluster{t: t, front: &node{t: t, dir: folder(t)}}
+	c := &cluster{t: t, front: &node{t: t, dir: folder(t)}, network: newNetwork()}
 	var voters []string
 	for i := 1; i <= 3; i++ {
+		disk := smallDisk(t, clusterDiskMiB)
 		n := newNode(t)
+		n.data = filepath.Join(disk, "data")
 		controller := freePort(t)
-		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i, controller))
-		n.settings = []string{
-			fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, controller), "http.listen=",
-			fmt.Sprintf("node.id=%d", i), "cluster.id=chaos", "offsets.topic.replication.factor=3", "min.insync.replicas=2", "default.replication.factor=3",
-		}
-		c.nodes = append(c.nodes, n)
-		c.front.seeds = append(c.front.seeds, n.addr())
+		brokers, controllers := c.network.newProxy(t, i, n.addr()), c.network.newProxy(t, i, fmt.Sprintf("127.0.0.1:%d", controller))
+		n.settings = append([]string{
+			fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, controller),
+			fmt.Sprintf("advertised.listeners=PLAINTEXT://%s,CONTROLLER://%s", brokers.addr(), controllers.addr()), "http.listen=",
+			fmt.Sprintf("node.id=%d", i), "cluster.id=chaos", "min.insync.replicas=2", "default.replication.factor=3",
+			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
+			"transaction.state.log.replication.factor=3", "transaction.state.log.min.isr=2", "transaction.state.log.num.partitions=4",
+			"broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500", "replica.lag.time.max.ms=3000",
+		}, settings...)
+		voters = append(voters, fmt.Sprintf("%d@%s", i, controllers.addr()))
+		c.nodes, c.disks = append(c.nodes, n), append(c.disks, disk)
+		c.proxies = append(c.proxies, []*proxy{brokers, controllers})
+		c.front.seeds = append(c.front.seeds, brokers.addr())
 	}
 	for _, n := range c.nodes {
-		n.settings = append(append(n.settings, "controller.quorum.voters="+strings.Join(voters, ",")), settings...)
+		n.settings = append(n.settings, "controller.quorum.voters="+strings.Join(voters, ","))
 	}
 	return c
 }
 
+// start launches all nodes and waits until they are a cluster.
 func (c *cluster) start() {
-	for _, n := range c.nodes {
-		n.start()
+	c.t.Helper()
+	for i := range c.nodes {
+		c.launch(i)
+	}
+	c.settled("at the start")
+}
+
+// launch starts a node and lets the others find it.
+func (c *cluster) launch(i int) {
+	c.t.Helper()
+	for _, p := range c.proxies[i] {
+		if err := p.up(); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	c.nodes[i].start()
+	c.network.runs(i+1, c.nodes[i].pid())
+}
+
+// fell is kill -9 of a node.
+func (c *cluster) fell(i int) {
+	c.nodes[i].kill()
+	for _, p := range c.proxies[i] {
+		p.down()
 	}
 }
 
-// settled waits until all nodes are there, and every partition of the topics has a leader and all its replicas in sync.
+// settled waits until every node says the same: that all are there, and that every partition of the topics (of all, if none
+// is named) has a leader and all its replicas in sync.
 func (c *cluster) settled(when string, topics ...string) {
 	c.t.Helper()
-	admin := kadm.NewClient(c.front.client())
-	defer admin.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
 	defer cancel()
-	last := ""
-	for ctx.Err() == nil {
-		m, err := admin.Metadata(ctx, topics...)
-		if err == nil {
-			bad := len(c.nodes) - len(m.Brokers)
-			last = fmt.Sprintf("brokers %v", m.Brokers.NodeIDs())
-			m.Topics.EachPartition(func(p kadm.PartitionDetail) {
-				if p.Err != nil || p.Leader < 0 || len(p.ISR) < len(p.Replicas) {
-					bad++
-					last = fmt.Sprintf("%s-%d: leader %d, in sync %v of %v (%v)", p.Topic, p.Partition, p.Leader, p.ISR, p.Replicas, p.Err)
-				}
-			})
-			if bad == 0 && len(m.Topics) >= len(topics) {
-				return
-			}
-		} else {
-			last = err.Error()
+	for {
+		views, errs := make([]string, len(c.nodes)), make([]error, len(c.nodes))
+		for i, n := range c.nodes {
+			n.mustRun()
+			views[i], errs[i] = c.leadersAt(ctx, i, topics)
 		}
-		<-time.After(50 * time.Millisecond)
+		err := errors.Join(errs...)
+		if err == nil && len(slices.Compact(views)) == 1 {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			c.t.Fatalf("%s: the nodes do not agree that all replicas are in sync: %v %q\n%s", when, err, views, c.logs())
+		case <-time.After(100 * time.Millisecond):
+		}
 	}
-	c.t.Fatalf("%s: not all replicas are in sync: %s\n%s", when, last, c.logs())
+}
+
+// leadersAt is who leads the partitions of the topics in which epoch, as one node has it, or what is not well there.
+func (c *cluster) leadersAt(ctx context.Context, i int, topics []string) (string, error) {
+	client, broker, err := pinned(c.nodes[i].addr())
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	req := kmsg.NewPtrMetadataRequest()
+	for _, topic := range topics {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
+	}
+	m, err := req.RequestWith(ctx, broker)
+	if err != nil {
+		return "", fmt.Errorf("node %d: %w", i+1, err)
+	}
+	if len(m.Brokers) < len(c.nodes) {
+		return "", fmt.Errorf("node %d knows %d brokers", i+1, len(m.Brokers))
+	}
+	var leaders []string
+	for _, t := range m.Topics {
+		if t.ErrorCode != 0 {
+			return "", fmt.Errorf("node %d: %s: error %d", i+1, *t.Topic, t.ErrorCode)
+		}
+		for _, p := range t.Partitions {
+			leader := fmt.Sprintf("%s-%d: leader %d in epoch %d", *t.Topic, p.Partition, p.Leader, p.LeaderEpoch)
+			if p.Leader < 0 || len(p.ISR) < len(p.Replicas) {
+				return "", fmt.Errorf("node %d: %s, in sync %v of %v", i+1, leader, p.ISR, p.Replicas)
+			}
+			if len(topics) > 0 { // other topics may come and go all the time
+				leaders = append(leaders, leader)
+			}
+		}
+	}
+	slices.Sort(leaders)
+	return strings.Join(leaders, ", "), nil
 }
 
 func (c *cluster) logs() string {
@@ -86,78 +161,69 @@ func (c *cluster) logs() string {
 	return strings.Join(all, "\n")
 }
 
-// healed starts what is down and waits until all is well again.
-func (c *cluster) healed(when string, topics ...string) {
+// awaitLog waits until a node's log has a text.
+func (c *cluster) awaitLog(i int, text string) {
 	c.t.Helper()
-	for _, n := range c.nodes {
+	deadline := time.After(60 * time.Second)
+	for {
+		log, err := os.ReadFile(c.nodes[i].logFile())
+		if err == nil && strings.Contains(string(log), text) {
+			return
+		}
 		select {
-		case <-n.done:
-			n.start()
-		default:
+		case <-deadline:
+			c.t.Fatalf("node %d did not say %q within a minute\n%s", i+1, text, c.logs())
+		case <-time.After(50 * time.Millisecond):
 		}
-	}
-	c.settled(when, topics...)
-}
-
-// TestClusterKillLoop: three nodes under 8 producers and 4 groups, of which one or two are killed with -9 or stopped for a
-// while, again and again: nothing that was acknowledged by all in-sync replicas is missing or twice, no record changes, no
-// leader epoch and no committed offset falls, and each time all replicas get in sync again.
-func TestClusterKillLoop(t *testing.T) {
-	random, ledger := source(t), newLedger()
-	c := newCluster(t, "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0", "replica.lag.time.max.ms=3000",
-		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1",
-		"metadata.log.max.record.bytes.between.snapshots=4000")
-	t.Cleanup(func() {
-		if t.Failed() {
-			ledger.keep(filepath.Join(c.front.dir, "history.json"))
-		}
-	})
-	c.start()
-	topics := []string{"orders", "clicks", "sensors"}
-	c.settled("at the start")
-	createTopics(t, c.front, 3, 3, topics...)
-	c.settled("at the start", topics...)
-	judge := newJudge(t, c.front, ledger, topics...)
-	load := startLoad(c.front, ledger, topics)
-	t.Cleanup(load.cancel)
-
-	var events []string
-	for i := range clusterRounds {
-		<-time.After(time.Duration(300+random.IntN(1000)) * time.Millisecond)
-		for _, n := range c.nodes {
-			n.mustRun()
-		}
-		order := random.Perm(3)
-		victims := order[:1]
-		what := "kill"
-		switch random.IntN(6) {
-		case 0:
-			victims, what = order[:2], "kill two"
-		case 1:
-			what = "stop for a while"
-		}
-		events = append(events, fmt.Sprintf("%s %v", what, victims))
-		for _, v := range victims {
-			if what == "stop for a while" {
-				_ = syscall.Kill(c.nodes[v].pid(), syscall.SIGSTOP)
-				<-time.After(time.Duration(500+random.IntN(6000)) * time.Millisecond)
-				_ = syscall.Kill(c.nodes[v].pid(), syscall.SIGCONT)
-				continue
-			}
-			c.nodes[v].kill()
-		}
-		<-time.After(time.Duration(random.IntN(2500)) * time.Millisecond)
-		c.healed(fmt.Sprintf("after round %d (%s)", i+1, events[len(events)-1]), topics...)
-		judge.judge(fmt.Sprintf("after round %d (%s)", i+1, events[len(events)-1]), false)
-	}
-	load.cancel()
-	judge.judge("at the end", true)
-	slices.Sort(events)
-	t.Logf("%d rounds: %s", len(events), strings.Join(events, "; "))
-	t.Logf("%d records acknowledged, %d read by %d groups", load.writes.Load(), load.reads.Load(), len(ledger.commits))
-	if load.writes.Load() < 1000 {
-		t.Errorf("only %d records were acknowledged", load.writes.Load())
 	}
 }
 
-const clusterRounds = 12
+// command runs one of stele's commands against the cluster, again for a while if it fails: an election may be under way.
+func (c *cluster) command(args []string) string {
+	c.t.Helper()
+	deadline := time.Now().Add(60 * time.Second)
+	for {
+		out, err := exec.Command(stele, append(args, "--bootstrap-server", strings.Join(c.front.seeds, ","))...).CombinedOutput()
+		if err == nil {
+			return string(out)
+		}
+		if time.Now().After(deadline) {
+			c.t.Fatalf("stele %s: %v\n%s\n%s", strings.Join(args, " "), err, out, c.logs())
+		}
+		<-time.After(200 * time.Millisecond)
+	}
+}
+
+// finish stops all nodes cleanly and looks at what they leave on disk.
+func (c *cluster) finish() {
+	c.t.Helper()
+	for i, n := range c.nodes {
+		n.stop()
+		for _, p := range c.proxies[i] {
+			p.down()
+		}
+		if out, err := exec.Command(stele, "log", "verify", n.data).CombinedOutput(); err != nil {
+			c.t.Errorf("node %d: %v\n%s", i+1, err, out)
+		}
+	}
+}
+
+// active is the node that leads the quorum as far as it can be told, else any.
+func (c *cluster) active() int {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, stele, "cluster", "voters", "list", "--bootstrap-server", strings.Join(c.front.seeds, ",")).Output()
+	if m := regexp.MustCompile(`(?m)^([123])\s.*\sleader\s`).FindSubmatch(out); err == nil && m != nil {
+		return int(m[1][0] - '1')
+	}
+	return 0
+}
+
+// pinned is a client that asks one broker only.
+func pinned(addr string) (*kgo.Client, *kgo.Broker, error) {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RequestRetries(0))
+	if err != nil {
+		return nil, nil, err
+	}
+	return cl, cl.SeedBrokers()[0], nil
+}

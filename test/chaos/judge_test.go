@@ -55,7 +55,7 @@ func (j *judge) judge(when string, whole bool) {
 	records, commits, faults := j.ledger.promises()
 	var wrong []string
 	wrong = append(wrong, faults...)
-	c := j.node.client()
+	c := j.node.client(kgo.RequestRetries(1000)) // the elections that a fault has caused may come after its end
 	defer c.Close()
 	admin := kadm.NewClient(c)
 	wrong = append(wrong, j.leaderEpochs(ctx, admin)...)
@@ -217,6 +217,7 @@ func (j *judge) acknowledged(records []acked) (wrong []string) {
 	for _, r := range records {
 		seen := j.logs[r.topicPartition]
 		switch {
+		case r.Topic == compactedTopic || r.Topic == transactionalTopic: // these have gaps, and are left to the census
 		case seen == nil:
 			wrong = append(wrong, fmt.Sprintf("%s-%d was not read", r.Topic, r.Partition))
 		case r.Offset < 0:
@@ -247,6 +248,7 @@ func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[str
 			switch {
 			case !ok || got.Err != nil:
 				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now there is nothing (%v)", group, tp.Topic, tp.Partition, want.Offset, got.Err))
+			case got.At < want.Offset && j.ledger.mayComeLate(groupOffset{group, tp, got.At}):
 			case got.At < want.Offset:
 				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now it is %d", group, tp.Topic, tp.Partition, want.Offset, got.At))
 			case got.At == want.Offset && got.LeaderEpoch != want.Epoch, got.LeaderEpoch < want.Epoch:

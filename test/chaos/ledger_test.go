@@ -32,6 +32,13 @@ type commit struct {
 	Epoch  int32
 }
 
+// groupOffset is an offset of a partition as one group has it.
+type groupOffset struct {
+	group string
+	topicPartition
+	offset int64
+}
+
 // ledger is what the broker has promised so far. Safe for concurrent use.
 type ledger struct {
 	mu      sync.Mutex
@@ -39,16 +46,32 @@ type ledger struct {
 	commits map[string]map[topicPartition]commit
 	faults  []string // what clients were told that must not happen
 	kills   []kill
+	// late are the commits that may be stored after a higher one: those without an answer, which a cut link may still
+	// deliver, and those of a member that reads again from there.
+	late map[groupOffset]bool
 }
 
 func newLedger() *ledger {
-	return &ledger{commits: map[string]map[topicPartition]commit{}}
+	return &ledger{commits: map[string]map[topicPartition]commit{}, late: map[groupOffset]bool{}}
 }
 
 func (l *ledger) acknowledged(r acked) {
 	l.mu.Lock()
 	l.records = append(l.records, r)
 	l.mu.Unlock()
+}
+
+// committing notes a commit that is about to cross a network which may hold it back.
+func (l *ledger) committing(at groupOffset) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.late[at] = true
+}
+
+func (l *ledger) mayComeLate(at groupOffset) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.late[at]
 }
 
 func (l *ledger) committed(group string, tp topicPartition, c commit) {
@@ -59,6 +82,7 @@ func (l *ledger) committed(group string, tp topicPartition, c commit) {
 	}
 	if c.Offset > l.commits[group][tp].Offset {
 		l.commits[group][tp] = c
+		delete(l.late, groupOffset{group, tp, c.Offset})
 	}
 }
 

@@ -20,33 +20,54 @@ import (
 // idempotentPrefix begins the keys of records that must be stored at most once.
 const idempotentPrefix = "once-"
 
+// bufferedRecords is how many records a producer has without an answer at most.
+const bufferedRecords = 400
+
 // load is what clients do while the broker dies under them.
 type load struct {
-	ledger    *ledger
-	wg        sync.WaitGroup
-	cancel    context.CancelFunc
-	producing context.Context // ends first, so that what is in flight is answered
-	stopped   context.Context
-	writes    atomic.Int64
-	reads     atomic.Int64
+	ledger  *ledger
+	wg      sync.WaitGroup
+	cancel  context.CancelFunc
+	stopped context.Context
+	writes  atomic.Int64
+	reads   atomic.Int64
+	pace    time.Duration // between two bursts of a producer
+	census  *census       // what consumers are shown; nil for one node
 }
 
+// startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and go.
 func startLoad(n *node, l *ledger, topics []string) *load {
-	producing, stopProducing := context.WithCancel(context.Background())
-	stopped, stop := context.WithCancel(context.Background())
-	o := &load{ledger: l, producing: producing, stopped: stopped}
+	o := newLoad(l, 20*time.Millisecond)
+	o.startProducers(n, 4, topics)
+	o.startGroups(n, topics)
+	return o
+}
+
+func newLoad(l *ledger, pace time.Duration) *load {
+	o := &load{ledger: l, pace: pace}
+	var stop context.CancelFunc
+	o.stopped, stop = context.WithCancel(context.Background())
+	o.cancel = func() {
+		stop()
+		o.wg.Wait()
+	}
+	return o
+}
+
+// startProducers starts 8 producers, so many of them idempotent, and a client that creates and deletes topics.
+func (o *load) startProducers(n *node, idempotent int, topics []string) {
 	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
 	for i := range 8 {
 		options := []kgo.Opt{
 			kgo.RequiredAcks(kgo.AllISRAcks()), kgo.ProducerBatchCompression(codecs[i%len(codecs)]),
-			kgo.MaxBufferedRecords(400), kgo.ProducerLinger(time.Duration(i%3) * 2 * time.Millisecond), kgo.UnknownTopicRetries(-1),
+			kgo.MaxBufferedRecords(bufferedRecords), kgo.ProducerLinger(time.Duration(i%3) * 2 * time.Millisecond), kgo.UnknownTopicRetries(-1),
 		}
 		prefix := idempotentPrefix
-		if i%2 == 0 {
+		if i < idempotent {
 			options = append(options, kgo.StopProducerOnDataLossDetected())
 		} else {
 			options = append(options, kgo.DisableIdempotentWrite(), kgo.MaxProduceRequestsInflightPerBroker(3))
-			if len(n.seeds) == 0 && i%4 == 3 {
+			if len(n.seeds) == 0 && i%2 == 1 {
 				options = append(options, kgo.RequiredAcks(kgo.LeaderAck())) // one node: the leader's word is everybody's
 			}
 			prefix = "some-"
@@ -54,33 +75,34 @@ func startLoad(n *node, l *ledger, topics []string) *load {
 		c := n.client(options...)
 		o.goes(func() { o.produce(c, fmt.Sprintf("%s%d-", prefix, i), topics) })
 	}
-	member := func(group string) *kgo.Client {
-		return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
-			kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll())
-	}
+	churn := n.client(kgo.UnknownTopicRetries(-1))
+	o.goes(func() { o.churn(churn) })
+}
+
+// groupMember reads what is committed of the topics, from their start if its group has no offsets.
+func groupMember(n *node, group string, topics []string) *kgo.Client {
+	return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
+		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()))
+}
+
+// startGroups starts 4 groups.
+func (o *load) startGroups(n *node, topics []string) {
 	for i := range 4 {
 		group := fmt.Sprintf("group-%d", i)
-		c := member(group)
-		o.goes(func() { o.consume(stopped, c, group) })
+		c := groupMember(n, group, topics)
+		o.goes(func() { o.consume(o.stopped, c, group) })
 	}
 	// The first group has a second member that comes and goes, so that rebalances are cut by kills too.
 	o.goes(func() {
-		for stopped.Err() == nil {
-			stay, leave := context.WithTimeout(stopped, 3*time.Second)
-			c := member("group-0")
+		for o.stopped.Err() == nil {
+			stay, leave := context.WithTimeout(o.stopped, 3*time.Second)
+			c := groupMember(n, "group-0", topics)
 			o.consume(stay, c, "group-0")
 			leave()
 			c.CloseAllowingRebalance()
 		}
 	})
-	churn := n.client(kgo.UnknownTopicRetries(-1))
-	o.goes(func() { o.churn(churn) })
-	o.cancel = func() {
-		stopProducing()
-		stop()
-		o.wg.Wait()
-	}
-	return o
 }
 
 func (o *load) goes(f func()) {
@@ -91,14 +113,17 @@ func (o *load) goes(f func()) {
 	}()
 }
 
-// produce writes some hundred records a second until it is stopped, then waits for the last answers.
+// produce writes six records at each pace until it is stopped, then waits for the last answers.
 func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
-	tick := time.NewTicker(20 * time.Millisecond)
+	tick := time.NewTicker(o.pace)
 	defer tick.Stop()
 	for seq := 0; ; {
-		for range 6 {
-			key := fmt.Sprintf("%s%06d", prefix, seq)
-			r := &kgo.Record{Topic: topics[seq%len(topics)], Key: []byte(key), Value: valueOf(key, 200+seq*37%1200)}
+		for range min(6, bufferedRecords-c.BufferedProduceRecords()) { // more would block, and not notice the stop
+			topic, key := topics[seq%len(topics)], fmt.Sprintf("%s%06d", prefix, seq)
+			if topic == compactedTopic {
+				key = fmt.Sprintf("key-%d", seq%101)
+			}
+			r := &kgo.Record{Topic: topic, Key: []byte(key), Value: valueOf(key, 200+seq*37%1200)}
 			seq++
 			c.Produce(context.Background(), r, func(r *kgo.Record, err error) {
 				switch {
@@ -111,7 +136,7 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 			})
 		}
 		select {
-		case <-o.producing.Done():
+		case <-o.stopped.Done():
 			flush, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 			defer cancel()
 			if err := c.Flush(flush); err != nil {
@@ -126,6 +151,8 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 // consume reads as a member of a group until ctx ends, commits as it goes, and notes what was acknowledged. No partition
 // is taken from it between a read and its commit.
 func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
+	tick := time.NewTicker(o.pace)
+	defer tick.Stop()
 	for ctx.Err() == nil {
 		fetches := c.PollFetches(ctx)
 		positions := map[string]map[int32]kgo.EpochOffset{}
@@ -148,6 +175,10 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 				}
 				positions[p.Topic][p.Partition] = kgo.EpochOffset{Epoch: r.LeaderEpoch, Offset: r.Offset + 1}
 			}
+			if o.census != nil && len(p.Records) > 0 {
+				o.census.saw(group, p.Records)
+				o.ledger.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
+			}
 		})
 		if len(positions) == 0 {
 			c.AllowRebalance()
@@ -169,6 +200,7 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 		})
 		cancel()
 		c.AllowRebalance()
+		<-tick.C
 	}
 }
 
@@ -176,15 +208,15 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 // the first time.
 func (o *load) churn(c *kgo.Client) {
 	admin := kadm.NewClient(c)
-	tick := time.NewTicker(150 * time.Millisecond)
+	tick := time.NewTicker(o.pace * 15 / 2)
 	defer tick.Stop()
 	for i := 0; ; i++ {
 		select {
-		case <-o.producing.Done():
+		case <-o.stopped.Done():
 			return
 		case <-tick.C:
 		}
-		ctx, cancel := context.WithTimeout(o.producing, 3*time.Second)
+		ctx, cancel := context.WithTimeout(o.stopped, 3*time.Second)
 		topic := fmt.Sprintf("churn-%d", i)
 		if _, err := admin.CreateTopic(ctx, 1, 1, nil, topic); err == nil {
 			_ = c.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("first")}).FirstErr()

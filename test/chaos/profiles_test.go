@@ -76,7 +76,7 @@ func (p *profiles) write(o *load) {
 			})
 		}
 		select {
-		case <-o.producing.Done():
+		case <-o.stopped.Done():
 			flush, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 			defer cancel()
 			if err := c.Flush(flush); err != nil {

@@ -6,7 +6,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"io"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -73,22 +73,30 @@ func (w *network) open(ctx context.Context, from, to int) bool {
 	}
 }
 
-// owner is the party whose process has the socket at that port of 127.0.0.1.
-func (w *network) owner(port int) int {
+// clientDialer connects from an address that no node has, which spares a proxy the search for the owner.
+var clientDialer = &net.Dialer{Timeout: 10 * time.Second, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+
+// owner is the party whose process has the other end of a connection.
+func (w *network) owner(conn net.Conn) int {
+	from, to := conn.RemoteAddr().(*net.TCPAddr), conn.LocalAddr().(*net.TCPAddr)
+	if !from.IP.Equal(to.IP) {
+		return 0
+	}
 	table, err := os.ReadFile("/proc/net/tcp")
 	if err != nil {
 		return 0
 	}
-	want := fmt.Sprintf("0100007F:%04X", port)
+	want := fmt.Appendf(nil, "0100007F:%04X 0100007F:%04X", from.Port, to.Port)
 	socket := ""
 	for line := range bytes.Lines(table) {
-		if f := strings.Fields(string(line)); len(f) > 9 && f[1] == want {
-			socket = "socket:[" + f[9] + "]"
+		if bytes.Contains(line, want) {
+			socket = "socket:[" + strings.Fields(string(line))[9] + "]"
 		}
 	}
 	w.mu.Lock()
-	defer w.mu.Unlock()
-	for party, pid := range w.pids {
+	pids := maps.Clone(w.pids)
+	w.mu.Unlock()
+	for party, pid := range pids {
 		descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 		for _, d := range descriptors {
 			if target, err := os.Readlink(d); err == nil && target == socket {
@@ -159,7 +167,7 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer near.Close()
-	from := p.network.owner(near.RemoteAddr().(*net.TCPAddr).Port)
+	from := p.network.owner(near)
 	if !p.network.open(ctx, from, p.party) {
 		return
 	}
@@ -174,11 +182,10 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 		buf := make([]byte, 64<<10)
 		for {
 			n, err := of.Read(buf)
-			if n > 0 && p.network.open(ctx, sender, receiver) {
-				_, werr := to.Write(buf[:n])
-				err = errorOf(err, werr)
+			if !p.network.open(ctx, sender, receiver) { // a cut holds back the end of a connection too
+				return
 			}
-			if err != nil {
+			if _, werr := to.Write(buf[:n]); err != nil || werr != nil {
 				return
 			}
 		}
@@ -189,18 +196,4 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 	near.Close()
 	far.Close()
 	both.Wait()
-}
-
-func errorOf(errs ...error) error {
-	for _, err := range errs {
-		if err != nil && err != io.EOF {
-			return err
-		}
-	}
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

@@ -6,6 +6,7 @@
 # MINUTES=n     how long (default 5): once through everything, then the loops again, each with a seed of its own,
 #               while another turn fits. Under 2 minutes a part by turns, which part the seed decides.
 # ROUNDS=n      how often three nodes are hurt under an admin workload (default 30 from 10 minutes on, else 5)
+# FIRE=30m      how long three nodes are hurt under producers and groups (default 3m)
 # CHAOS_SEED=n  begins with this seed, to repeat a failure
 set -euo pipefail
 
@@ -18,7 +19,7 @@ deadline=$((SECONDS + minutes * 60))
 
 turn() {
 	echo "=== seed $1: ${*:2}"
-	CHAOS_SEED=$1 "${GO:-go}" test -tags chaos ./test/chaos -count=1 -timeout 20m -v "${@:2}"
+	CHAOS_SEED=$1 "${GO:-go}" test -tags chaos ./test/chaos -count=1 -timeout 2h -v "${@:2}"
 }
 
 if [ $# -gt 0 ]; then

@@ -1,0 +1,169 @@
+//go:build chaos
+
+package chaos
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// hurt is a fault of a cluster, which lasts until heal. It gets the nodes in a random order.
+type hurt struct {
+	name string
+	do   func(c *cluster, order []int)
+}
+
+// hurts are the faults of processes and of the network.
+var hurts = []hurt{
+	{"kill one", func(c *cluster, order []int) { c.crash(order[0]) }},
+	{"kill two", func(c *cluster, order []int) { c.crash(order[:2]...) }},
+	{"kill all", func(c *cluster, order []int) { c.crash(order...) }},
+	{"kill the active controller", func(c *cluster, _ []int) { c.crash(c.active()) }},
+	{"stop and continue", func(c *cluster, order []int) { c.freeze(order[0]) }},
+	{"stop the active controller", func(c *cluster, _ []int) { c.freeze(c.active()) }},
+	{"isolate one", func(c *cluster, order []int) { c.network.isolate(order[0]+1, len(c.nodes)) }},
+	{"cut one from the other nodes", func(c *cluster, order []int) { c.cutFrom(order[0], order...) }},
+	{"cut the active controller from the other nodes", func(c *cluster, order []int) { c.cutFrom(c.active(), order...) }},
+	{"cut one link", func(c *cluster, order []int) { c.cutFrom(order[0], order[1]) }},
+	{"cut one way", func(c *cluster, order []int) { c.network.sever(order[0]+1, order[1]+1) }},
+	{"cut clients from one", func(c *cluster, order []int) { c.network.sever(0, order[0]+1) }},
+	{"lose the answers of one", func(c *cluster, order []int) { c.loseAnswers(order[0]) }},
+}
+
+// diskHurts are the faults of disks.
+var diskHurts = []hurt{
+	{"fill one disk", func(c *cluster, order []int) { c.fillDisk(order[0]) }},
+	{"fill two disks", func(c *cluster, order []int) { c.fillDisk(order[0]); c.fillDisk(order[1]) }},
+}
+
+// suffer does a hurt and lets it last: half of the time for longer than a session.
+func (c *cluster) suffer(h hurt, random *rand.Rand) {
+	h.do(c, random.Perm(len(c.nodes)))
+	<-time.After(time.Duration(200+random.IntN(6000)) * time.Millisecond)
+}
+
+// underFire hurts the cluster round by round for a time: each of the faults in turn, in a random order, and in every third
+// round two of them, the second while the first lasts. After each round it heals the cluster, waits until the topics are in
+// sync, and calls check.
+func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hurt, topics []string, check func(when string)) {
+	c.t.Helper()
+	var deck []int
+	done := map[string]int{}
+	round, began := 0, time.Now()
+	for time.Since(began) < length {
+		round++
+		<-time.After(time.Duration(300+random.IntN(1000)) * time.Millisecond)
+		var names []string
+		for len(names) == 0 || len(names) == 1 && round%3 == 0 {
+			if len(deck) == 0 {
+				deck = random.Perm(len(faults))
+			}
+			h := faults[deck[0]]
+			deck, names = deck[1:], append(names, h.name)
+			done[h.name]++
+			c.suffer(h, random)
+		}
+		when := fmt.Sprintf("after round %d %q", round, names)
+		c.heal()
+		healed := time.Now()
+		c.settled(when, topics...)
+		c.t.Logf("%s %s: in sync in %v", healed.Format(time.TimeOnly), when, time.Since(healed).Round(time.Millisecond))
+		check(when)
+	}
+	c.t.Logf("%d rounds in %v: %v", round, time.Since(began).Round(time.Second), done)
+}
+
+// fireTime is how long a test keeps its cluster under fire: FIRE, or what is usual for it.
+func fireTime(t *testing.T, usual time.Duration) time.Duration {
+	v := os.Getenv("FIRE")
+	if v == "" {
+		return usual
+	}
+	length, err := time.ParseDuration(v)
+	if err != nil {
+		t.Fatalf("FIRE: %v", err)
+	}
+	return length
+}
+
+// heal undoes all hurts, and starts the nodes that were killed. A node that has ended by itself fails the test.
+func (c *cluster) heal() {
+	c.t.Helper()
+	for _, repair := range slices.Backward(c.repairs) {
+		repair()
+	}
+	c.repairs = nil
+	c.network.heal()
+	for i, n := range c.nodes {
+		select {
+		case <-n.done:
+			if !n.killed() {
+				n.mustRun()
+			}
+			c.fell(i)
+			c.launch(i)
+		default:
+		}
+	}
+}
+
+func (c *cluster) crash(nodes ...int) {
+	for _, i := range nodes {
+		c.fell(i)
+	}
+}
+
+func (c *cluster) freeze(i int) {
+	process := c.nodes[i].cmd.Process
+	_ = process.Signal(syscall.SIGSTOP) // it may have been killed in this round
+	c.repairs = append(c.repairs, func() { _ = process.Signal(syscall.SIGCONT) })
+}
+
+// cutFrom cuts the links of a node to others, both ways. Clients still reach it.
+func (c *cluster) cutFrom(i int, others ...int) {
+	for _, other := range others {
+		if other != i {
+			c.network.sever(i+1, other+1)
+			c.network.sever(other+1, i+1)
+		}
+	}
+}
+
+// loseAnswers lets a node do what clients ask, and ends their connections before they hear of it: they have to ask again.
+func (c *cluster) loseAnswers(i int) {
+	c.network.sever(i+1, 0)
+	c.repairs = append(c.repairs, func() {
+		c.proxies[i][0].down()
+		if err := c.proxies[i][0].up(); err != nil {
+			c.t.Fatal(err)
+		}
+	})
+}
+
+// fillDisk leaves a node not one free byte. The disk is shrunk first, so that there is little to fill.
+func (c *cluster) fillDisk(i int) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(c.disks[i], &stat); err != nil {
+		c.t.Fatal(err)
+	}
+	resize := func(mib uint64) {
+		if err := unix.Mount("tmpfs", c.disks[i], "tmpfs", unix.MS_REMOUNT, fmt.Sprintf("size=%dm", mib)); err != nil {
+			c.t.Fatalf("remount: %v", err)
+		}
+	}
+	resize((stat.Blocks-stat.Bfree)*uint64(stat.Bsize)>>20 + 32)
+	filler := fill(c.t, c.disks[i])
+	c.repairs = append(c.repairs, func() {
+		resize(clusterDiskMiB)
+		if err := os.RemoveAll(filler); err != nil {
+			c.t.Fatal(err)
+		}
+	})
+}

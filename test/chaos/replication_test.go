@@ -1,0 +1,102 @@
+//go:build chaos
+
+package chaos
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// The topics in which a consumer meets gaps.
+const (
+	compactedTopic     = "balances"
+	transactionalTopic = "payments"
+)
+
+// TestReplicationUnderFire: three nodes under 8 idempotent producers and 4 groups are killed with -9, stopped and continued,
+// cut off from each other and from clients, and their disks are filled. No acknowledged record is lost, doubled or out of
+// order in any replica, no leader epoch and no committed offset falls, and every offset that a consumer skipped is a control
+// batch, an aborted or a compacted record.
+func TestReplicationUnderFire(t *testing.T) {
+	random, ledger := source(t), newLedger()
+	c := newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000", "log.flush.offset.checkpoint.interval.ms=1300", "log.initial.task.delay.ms=1",
+		"metadata.log.max.record.bytes.between.snapshots=20000", "log.cleaner.backoff.ms=1000", "leader.imbalance.check.interval.seconds=5")
+	t.Cleanup(func() {
+		if t.Failed() {
+			ledger.keep(filepath.Join(c.front.dir, "history.json"))
+		}
+	})
+	c.start()
+	topics := []string{"orders", "clicks", compactedTopic, transactionalTopic}
+	gapless, written, withGaps := topics[:2], topics[:3], topics[2:]
+	createTopics(t, c.front, 3, 3, topics...)
+	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact"})
+	c.settled("at the start", topics...)
+
+	const pace = 150 * time.Millisecond
+	judge, census := newJudge(t, c.front, ledger, gapless...), newCensus(ledger)
+	writers, readers := newLoad(ledger, pace), newLoad(ledger, 2*pace)
+	readers.census = census
+	writers.startProducers(c.front, 8, written)
+	writers.goes(func() { writers.commitAndAbort(c.front) })
+	readers.startGroups(c.front, topics)
+	t.Cleanup(writers.cancel)
+	t.Cleanup(readers.cancel)
+
+	all := append(topics, "__consumer_offsets", "__transaction_state")
+	c.settled("under load", all...)
+	c.underFire(random, fireTime(t, 3*time.Minute), slices.Concat(hurts, diskHurts), all, func(when string) { judge.judge(when, false) })
+
+	writers.cancel()
+	// The groups keep ahead of the cleaner. One that begins now reads what it has left.
+	late := groupMember(c.front, "late", withGaps)
+	readers.goes(func() { readers.consume(readers.stopped, late, "late") })
+	census.awaitEnd(t, "late", compactedTopic)
+	for i := range 4 {
+		census.awaitEnd(t, fmt.Sprintf("group-%d", i), written...)
+	}
+	readers.cancel()
+	c.settled("at the end", all...)
+	judge.judge("at the end", true)
+	c.finish()
+	t.Logf("%d records acknowledged, %d read by groups", writers.writes.Load(), readers.reads.Load())
+	census.take(t, c.nodes)
+}
+
+// commitAndAbort writes transactions, and aborts every third. After any error it begins again as a new producer, which
+// ends the transaction that was open.
+func (o *load) commitAndAbort(n *node) {
+	tick := time.NewTicker(3 * o.pace)
+	defer tick.Stop()
+	for seq := 0; o.stopped.Err() == nil; {
+		c := n.client(kgo.TransactionalID("payer"), kgo.DefaultProduceTopic(transactionalTopic))
+		for err := error(nil); err == nil && o.stopped.Err() == nil; seq++ {
+			<-tick.C
+			err = o.payment(c, fmt.Sprintf("%spayer-%06d", idempotentPrefix, seq), seq%3 != 0)
+		}
+		c.Close()
+	}
+}
+
+// payment is a transaction of one record.
+func (o *load) payment(c *kgo.Client, key string, end kgo.TransactionEndTry) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	defer context.AfterFunc(ctx, c.Close)() // a record that was sent once is not given up otherwise
+	if err := c.BeginTransaction(); err != nil {
+		return err
+	}
+	r, err := c.ProduceSync(ctx, &kgo.Record{Key: []byte(key), Value: valueOf(key, 100)}).First()
+	if err != nil {
+		return err
+	}
+	o.writes.Add(1)
+	o.ledger.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, key})
+	return c.EndTransaction(ctx, end)
+}
