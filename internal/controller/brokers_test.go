@@ -570,3 +570,24 @@ func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 		t.Errorf("%+v", rec)
 	}
 }
+
+// A controller that stood still for longer than a session fences nobody for that; a broker that stays silent afterwards is fenced.
+func TestPauseOfTheControllerFencesNobody(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	k.start(1, 2)
+	k.now = k.now.Add(time.Minute)
+	k.c.Resume(k.now)
+	if fenced := k.tick(); len(fenced) > 0 {
+		t.Fatal("fenced on waking:", fenced)
+	}
+	for range 10 {
+		k.now = k.now.Add(time.Second)
+		k.must(k.heartbeat(2, nil))
+		k.c.Resume(k.now)
+		k.tick()
+	}
+	if !k.broker(1).Fenced || k.broker(2).Fenced {
+		t.Errorf("%+v %+v", k.broker(1), k.broker(2))
+	}
+}

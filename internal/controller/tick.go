@@ -110,6 +110,23 @@ func (c *Controller) Tick(at At) Result {
 	return o.result(false, nil)
 }
 
+// Resume is called before Tick by a host that may have stood still: a stopped process, a paused machine, a slow disk. The
+// time by which its look at the sessions is overdue does not count against them, since no heartbeat could be heard in it.
+// Otherwise a controller that wakes would fence every broker at once, and no partition would have a leader.
+func (c *Controller) Resume(now time.Time) {
+	due := c.schedules.stale
+	late := now.Sub(due)
+	if !c.active || late < c.sessionTimeout()/8 {
+		return
+	}
+	for _, k := range c.contacts {
+		if !k.last.IsZero() && !k.last.After(due) {
+			k.last = k.last.Add(late)
+		}
+	}
+	c.schedules.stale = now
+}
+
 // staleBroker is the first unfenced broker whose session has run out. One that was never heard of since
 // this controller is active has its session from the first look on.
 func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {

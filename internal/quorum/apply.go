@@ -347,6 +347,7 @@ func (m *machine) nextDeadline() (time.Time, bool) { return m.controller.NextDea
 
 // tick does what is due by the clock, a bounded part of it at a time.
 func (m *machine) tick(now time.Time) error {
+	m.controller.Resume(now)
 	for range groupLimit {
 		at, ok := m.controller.NextDeadline()
 		if !ok || at.After(now) {
