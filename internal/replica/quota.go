@@ -59,13 +59,18 @@ func (r *byteRate) refill(now time.Time) {
 	}
 }
 
+// debtSeconds bounds a debt, as the window of Kafka's quotas does. Replicas in sync are counted and never wait: an hour in
+// which they took more than the rate must not cost a new replica the next hour.
+const debtSeconds = 11
+
 // took counts bytes that have passed.
 func (r *byteRate) took(n int, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.bounded {
 		r.refill(now)
-		r.credit -= float64(n)
+		deepest := min(r.credit, -max(r.rate*debtSeconds, float64(n)))
+		r.credit = max(r.credit-float64(n), deepest)
 	}
 }
 

@@ -150,3 +150,18 @@ func TestFollowerFlushesSideBySide(t *testing.T) {
 		}
 	})
 }
+
+// An hour in which replicas in sync took ten times the rate holds others back for seconds, not for nine hours.
+func TestDebtOfAThrottleIsBounded(t *testing.T) {
+	t.Parallel()
+	var r byteRate
+	now := time.Unix(0, 0)
+	r.set(1000, now)
+	for range 3600 {
+		now = now.Add(time.Second)
+		r.took(10_000, now)
+	}
+	if soon, later := r.pause(now.Add(5*time.Second)), r.pause(now.Add(12*time.Second)); soon == 0 || later != 0 {
+		t.Errorf("the pause is %v after 5 s, and %v after 12 s", soon, later)
+	}
+}
