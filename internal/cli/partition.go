@@ -18,12 +18,12 @@ import (
 func newPartition(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "partition",
-		Short:   "Elect leaders of partitions",
+		Short:   "Elect leaders of partitions, and move their replicas",
 		Example: `  stele partition elect --all`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newPartitionElect(e))
+	cmd.AddCommand(newPartitionElect(e), newPartitionReassign(e), newPartitionThrottle(e))
 	return cmd
 }
 
