@@ -97,7 +97,7 @@ func New(opts Options) *Broker {
 	b.life.do = b.channel.Do
 	b.life.image = b.known
 	b.life.applied = func() int64 { return b.known().Offset() }
-	b.producers.allocate = b.allocateProducerIDs
+	b.producers.allocate, b.producers.wanted = b.allocateProducerIDs, make(chan struct{}, 1)
 	b.places = newAssignments(opts.NodeID, opts.Logger)
 	b.places.do, b.places.epoch = b.channel.Do, b.Epoch
 	b.inSync = newInSyncChanges(opts.NodeID)
@@ -116,6 +116,7 @@ func (b *Broker) Start() {
 		}
 	})
 	b.running.Go(func() { b.life.run(ctx) })
+	b.running.Go(func() { b.producers.run(ctx) })
 	b.running.Go(func() { b.inSync.run(ctx) })
 	b.running.Go(func() {
 		select {

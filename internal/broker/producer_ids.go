@@ -14,6 +14,7 @@ import (
 // (KIP-730). Ids of an abandoned block are never used.
 type producerIDs struct {
 	allocate func(ctx context.Context) (start int64, count int32, err error)
+	wanted   chan struct{} // holds a token when Try has found no id
 
 	mu       sync.Mutex
 	next     int64
@@ -38,13 +39,26 @@ func (p *producerIDs) Next(ctx context.Context) (int64, error) {
 func (p *producerIDs) Try() (int64, bool) {
 	id, ok := p.take()
 	if !ok {
-		go func() {
-			ctx, cancel := context.WithTimeout(context.Background(), allocateTimeout)
-			defer cancel()
-			_ = p.Wait(ctx) // whoever wants an id asks again
-		}()
+		select {
+		case p.wanted <- struct{}{}:
+		default:
+		}
 	}
 	return id, ok
+}
+
+// run fetches the blocks that Try asks for, until ctx ends.
+func (p *producerIDs) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.wanted:
+			limited, cancel := context.WithTimeout(ctx, allocateTimeout)
+			_ = p.Wait(limited) // whoever wants an id asks again
+			cancel()
+		}
+	}
 }
 
 // allocateTimeout bounds an allocation that nobody waits for.

@@ -45,6 +45,9 @@ type TxnChannel struct {
 	broker  *Broker
 	asks    *peers
 	markers *peers
+	life    context.Context // ends with Close
+	end     context.CancelFunc
+	sending sync.WaitGroup // the batchers
 
 	mu       sync.Mutex
 	batchers map[int32]*addBatcher
@@ -56,14 +59,19 @@ func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChann
 	if o.Now == nil {
 		o.Now = time.Now
 	}
+	life, end := context.WithCancel(context.Background())
 	return &TxnChannel{o: o, broker: b, local: local, asks: newPeers(b, o.Listener, "txn-verifier"), markers: newPeers(b, o.Listener, "txn-markers"),
-		batchers: map[int32]*addBatcher{}}
+		batchers: map[int32]*addBatcher{}, life: life, end: end}
 }
 
-// Close ends the connections to other brokers.
+// Close ends the connections to other brokers, and waits for the questions that were under way.
 func (c *TxnChannel) Close() {
+	c.mu.Lock() // no batcher starts after this
+	c.end()
+	c.mu.Unlock()
 	c.asks.close()
 	c.markers.close()
+	c.sending.Wait()
 }
 
 // VerifyProduce is Verify as replica.Options wants it: whatever is wrong with the coordinator itself is
@@ -172,8 +180,11 @@ func (c *TxnChannel) batcher(id int32) *addBatcher {
 	defer c.mu.Unlock()
 	b := c.batchers[id]
 	if b == nil {
-		b = &addBatcher{channel: c, id: id}
+		b = &addBatcher{channel: c, id: id, wake: make(chan struct{}, 1)}
 		c.batchers[id] = b
+		if c.life.Err() == nil {
+			c.sending.Go(b.run)
+		}
 	}
 	return b
 }
@@ -183,10 +194,10 @@ func (c *TxnChannel) batcher(id int32) *addBatcher {
 type addBatcher struct {
 	channel *TxnChannel
 	id      int32
+	wake    chan struct{} // holds a token when something waits
 
 	mu      sync.Mutex
 	waiting []*addCall
-	running bool
 }
 
 type addCall struct {
@@ -198,12 +209,14 @@ func (b *addBatcher) add(ctx context.Context, req txn.AddRequest) []error {
 	call := &addCall{req: req, answers: make(chan []error, 1)}
 	b.mu.Lock()
 	b.waiting = append(b.waiting, call)
-	if !b.running {
-		b.running = true
-		go b.run()
-	}
 	b.mu.Unlock()
 	select {
+	case b.wake <- struct{}{}:
+	default:
+	}
+	select {
+	case <-b.channel.life.Done():
+		return call.failed(ErrTxnNetwork)
 	case answers := <-call.answers:
 		return answers
 	case <-ctx.Done():
@@ -219,9 +232,9 @@ func (c *addCall) failed(err error) []error {
 	return answers
 }
 
-// run sends until nothing waits. A transactional id is once in a request: its answer goes by the id.
+// run sends what waits, until the channel is closed. A transactional id is once in a request: its answer goes by the id.
 func (b *addBatcher) run() {
-	for {
+	for life := b.channel.life; life.Err() == nil; {
 		b.mu.Lock()
 		var calls, later []*addCall
 		named := map[string]bool{}
@@ -234,18 +247,20 @@ func (b *addBatcher) run() {
 			calls = append(calls, call)
 		}
 		b.waiting = later
-		if len(calls) == 0 {
-			b.running = false
-			b.mu.Unlock()
-			return
-		}
 		b.mu.Unlock()
-		b.send(calls)
+		if len(calls) > 0 {
+			b.send(calls)
+			continue
+		}
+		select {
+		case <-b.wake:
+		case <-life.Done():
+		}
 	}
 }
 
 func (b *addBatcher) send(calls []*addCall) {
-	ctx, cancel := context.WithTimeout(context.Background(), b.channel.o.RequestTimeout)
+	ctx, cancel := context.WithTimeout(b.channel.life, b.channel.o.RequestTimeout)
 	defer cancel()
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	for _, call := range calls {

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
@@ -121,6 +122,13 @@ var (
 	metricTxnTimeouts    = nodeMetrics.Counter("stele_transactions_timed_out_total", "Those of them that were open for longer than their producer had asked for.", "")
 	metricTxnMarkers     = nodeMetrics.Gauge("stele_transaction_markers_waiting", "Partitions of decided transactions that have no marker yet.", "kafka.coordinator.transaction:type=TransactionMarkerChannelManager,name=UnknownDestinationQueueSize and the like")
 	metricTxnShards      = nodeMetrics.Gauge("stele_transaction_shards", "Partitions of __transaction_state that are coordinated here and loaded.", "")
+	metricShardsOut      = nodeMetrics.Gauge("stele_coordinator_shards_unavailable", "Partitions of a coordinator's topic that are led here and not served, by topic and state: loading or failed.", "kafka.server:type=group-coordinator-metrics num-partitions")
+	metricShardQueue     = nodeMetrics.Gauge("stele_coordinator_queued_events", "Requests that wait for their coordinator shard, by topic.", "kafka.server:type=group-coordinator-metrics event-queue-size")
+	metricShardLoads     = nodeMetrics.Counter("stele_coordinator_loads_total", "Coordinator shards that were loaded, by topic.", "")
+	metricShardLoadTime  = nodeMetrics.Counter("stele_coordinator_load_seconds_total", "Time that those loads took.", "kafka.server:type=group-coordinator-metrics partition-load-time-avg")
+	metricShardBatches   = nodeMetrics.Counter("stele_coordinator_batches_total", "Batches that coordinators appended, by topic.", "kafka.server:type=group-coordinator-metrics batch-flush-rate")
+	metricShardRecords   = nodeMetrics.Counter("stele_coordinator_records_total", "Records in those batches.", "")
+	metricShardFailures  = nodeMetrics.Counter("stele_coordinator_failed_batches_total", "Batches of coordinators that could not be appended, or were not replicated in time, by topic.", "")
 	metricDirOnline      = nodeMetrics.Gauge("stele_log_dir_online", "1 while a log directory works.", "kafka.log:type=LogManager,name=LogDirectoryOffline (the opposite)")
 	metricDirBytes       = nodeMetrics.Gauge("stele_log_dir_bytes", "Size of the volume that a log directory is on.", "")
 	metricDirUsable      = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on it.", "")
@@ -202,6 +210,7 @@ func (n *node) collect(s telemetry.Sink) {
 		n.collectCleaner(s)
 		n.collectGroups(s)
 		n.collectTransactions(s)
+		n.collectCoordinators(s)
 	}
 }
 
@@ -317,6 +326,19 @@ func (n *node) collectTransactions(s telemetry.Sink) {
 	s.Value(metricTxnTimeouts, float64(st.TimedOut))
 	s.Value(metricTxnMarkers, float64(st.Markers))
 	s.Value(metricTxnShards, float64(shards))
+}
+
+func (n *node) collectCoordinators(s telemetry.Sink) {
+	for topic, a := range map[string]coordinator.Activity{coordinator.GroupTopic: n.groups.Activity(), coordinator.TransactionTopic: n.txns.Activity()} {
+		s.Value(metricShardsOut, float64(a.Loading), "topic", topic, "state", "loading")
+		s.Value(metricShardsOut, float64(a.Failed), "topic", topic, "state", "failed")
+		s.Value(metricShardQueue, float64(a.Queued), "topic", topic)
+		s.Value(metricShardLoads, float64(a.Loads), "topic", topic)
+		s.Value(metricShardLoadTime, a.LoadTime.Seconds(), "topic", topic)
+		s.Value(metricShardBatches, float64(a.Batches), "topic", topic)
+		s.Value(metricShardRecords, float64(a.Records), "topic", topic)
+		s.Value(metricShardFailures, float64(a.FailedBatches), "topic", topic)
+	}
 }
 
 func (n *node) collectDirs(s telemetry.Sink) {

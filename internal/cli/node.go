@@ -395,7 +395,7 @@ func (n *node) startTransactions() {
 			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
 			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"), NextProducerID: n.broker.TryProducerID,
 		},
-		CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
+		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
 	})
 	n.onUnwind(n.txns.Close)
 }

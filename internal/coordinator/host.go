@@ -17,6 +17,12 @@ import (
 // piece of its log in memory.
 const loadingAtOnce = 4
 
+// Work beside the shards of a kind: so many jobs run at once, each for so long.
+const (
+	jobsAtOnce = 2
+	jobTimeout = 10 * time.Second
+)
+
 // machine is a pure shard as its runner drives it; *group.Shard and *txn.Shard are such. R is its kind of record.
 type machine[R any] interface {
 	Replay(offset, producerID int64, rec R)
@@ -52,11 +58,13 @@ type kind[S machine[R], R any] struct {
 // host holds the shards of those partitions of one internal topic that this broker leads. All methods may be called
 // concurrently.
 type host[S machine[R], R any] struct {
-	kind   kind[S, R]
-	logger *slog.Logger
-	now    func() time.Time
-	image  atomic.Pointer[metadata.Image] // the one applied last, nil before the first
-	slots  chan struct{}                  // taken while a shard loads
+	kind    kind[S, R]
+	logger  *slog.Logger
+	now     func() time.Time
+	image   atomic.Pointer[metadata.Image] // the one applied last, nil before the first
+	slots   chan struct{}                  // taken while a shard loads
+	workers chan struct{}                  // taken while a job runs beside a shard
+	counts  counts
 
 	mu         sync.RWMutex
 	partitions int32 // of the topic; 0 while it is unknown
@@ -77,7 +85,7 @@ func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() 
 	}
 	return &host[S, R]{
 		kind: k, logger: logger, now: now, slots: make(chan struct{}, loadingAtOnce), shards: map[int32]*runner[S, R]{},
-		waiting: map[shard.ReplyTo]chan shard.Response{},
+		workers: make(chan struct{}, jobsAtOnce), waiting: map[shard.ReplyTo]chan shard.Response{},
 	}
 }
 

@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -52,10 +53,14 @@ type markerTask struct {
 }
 
 // markerSender brings markers to the leaders of their partitions, until each has answered: one request at a time to
-// each broker, with all that has come for it meanwhile. Partitions that are no more are done. Markers of a shard that has
+// each other broker, with all that has come for it meanwhile. On this broker each transaction's are written by themselves,
+// so that a partition that is slow to replicate holds up only the transactions it is part of.
+//
+// Partitions that are no more are done. Markers of a shard that has
 // ended, or was loaded again, are dropped: the next coordinator sends them, in its epoch, or the same one does, anew.
 type markerSender struct {
 	host  *host[*txn.Shard, *txn.Record]
+	self  int32 // this broker
 	write func(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome
 
 	mu     sync.Mutex
@@ -67,9 +72,15 @@ type markerSender struct {
 
 	// what follows belongs to the goroutine
 	queues  map[int32][]*markerTask // by leader
-	busy    map[int32]bool
+	busy    map[int32]*markerRequest
 	waiting []*markerTask
 	results chan markerResult
+}
+
+// A markerRequest is under way to a broker.
+type markerRequest struct {
+	tasks  []*markerTask
+	giveUp context.CancelFunc
 }
 
 type markerResult struct {
@@ -78,11 +89,11 @@ type markerResult struct {
 	outcomes [][]MarkerOutcome
 }
 
-func newMarkerSender(h *host[*txn.Shard, *txn.Record], write func(context.Context, int32, []Marker) [][]MarkerOutcome) *markerSender {
+func newMarkerSender(h *host[*txn.Shard, *txn.Record], self int32, write func(context.Context, int32, []Marker) [][]MarkerOutcome) *markerSender {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &markerSender{
-		host: h, write: write, wake: make(chan struct{}, 1), end: cancel, closed: make(chan struct{}),
-		queues: map[int32][]*markerTask{}, busy: map[int32]bool{}, results: make(chan markerResult),
+		host: h, self: self, write: write, wake: make(chan struct{}, 1), end: cancel, closed: make(chan struct{}),
+		queues: map[int32][]*markerTask{}, busy: map[int32]*markerRequest{}, results: make(chan markerResult),
 	}
 	go m.run(ctx)
 	return m
@@ -163,11 +174,18 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 	}
 	clear(m.waiting[len(later):])
 	m.waiting = later
+	if hurry {
+		ready = append(ready, m.recall()...)
+	}
 	for _, t := range ready {
 		m.route(ctx, t)
 	}
+	for _, t := range m.queues[m.self] {
+		m.request(ctx, requests, m.self, []*markerTask{t})
+	}
+	delete(m.queues, m.self)
 	for broker, queue := range m.queues {
-		if m.busy[broker] || len(queue) == 0 {
+		if m.busy[broker] != nil || len(queue) == 0 {
 			continue
 		}
 		n := min(len(queue), markersInRequest)
@@ -175,15 +193,39 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 		if m.queues[broker] = queue[n:]; n == len(queue) {
 			delete(m.queues, broker)
 		}
-		m.busy[broker] = true
-		requests.Go(func() {
-			r := markerResult{broker, tasks, m.write(ctx, broker, markersOf(tasks))}
-			select {
-			case m.results <- r:
-			case <-ctx.Done():
-			}
-		})
+		m.busy[broker] = m.request(ctx, requests, broker, tasks)
 	}
+}
+
+// request sends markers to a broker; its answer comes as a result.
+func (m *markerSender) request(ctx context.Context, requests *sync.WaitGroup, broker int32, tasks []*markerTask) *markerRequest {
+	wanted, giveUp := context.WithCancel(ctx)
+	requests.Go(func() {
+		defer giveUp()
+		r := markerResult{broker, tasks, m.write(wanted, broker, markersOf(tasks))}
+		select {
+		case m.results <- r:
+		case <-ctx.Done():
+		}
+	})
+	return &markerRequest{tasks, giveUp}
+}
+
+// recall empties the queues after a change of the metadata, and gives up requests to brokers that lead none of their
+// partitions any more: one that is cut off would keep the transactions open until request.timeout.ms has passed.
+func (m *markerSender) recall() (queued []*markerTask) {
+	for _, queue := range m.queues {
+		queued = append(queued, queue...)
+	}
+	clear(m.queues)
+	image := m.host.image.Load()
+	for broker, r := range m.busy {
+		leads := func(tp txn.TopicPartition) bool { leader, _ := leaderOf(image, tp); return leader == broker }
+		if !slices.ContainsFunc(r.tasks, func(t *markerTask) bool { return slices.ContainsFunc(t.partitions, leads) }) {
+			r.giveUp()
+		}
+	}
+	return queued
 }
 
 func markersOf(tasks []*markerTask) []Marker {

@@ -152,7 +152,7 @@ func (r *Runtime) gone(stored storedTopics) []group.DeletedTopic {
 // JoinGroup answers one JoinGroup; it may wait for a whole rebalance. parked is called when it begins to wait:
 // nothing is kept of the request by then.
 func (r *Runtime) JoinGroup(ctx context.Context, client group.RequestContext, req *kmsg.JoinGroupRequest, parked func()) (*group.JoinReply, error) {
-	if err := r.config.ValidateJoin(req); err != nil {
+	if err := r.config.ValidateJoin(req); err != nil && !r.isClosed() {
 		return &group.JoinReply{Err: err, Generation: -1, MemberID: req.MemberID}, nil
 	}
 	return askAndPark[*group.JoinReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
@@ -183,7 +183,7 @@ func (r *Runtime) LeaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) (
 
 // ConsumerGroupHeartbeat answers one ConsumerGroupHeartbeat.
 func (r *Runtime) ConsumerGroupHeartbeat(ctx context.Context, client group.RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
-	if err := r.config.ValidateConsumerHeartbeat(req); err != nil {
+	if err := r.config.ValidateConsumerHeartbeat(req); err != nil && !r.isClosed() { // "not available" comes first
 		return &group.ConsumerHeartbeatReply{Err: err}, nil
 	}
 	return ask[*group.ConsumerHeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {

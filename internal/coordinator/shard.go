@@ -28,13 +28,15 @@ type runner[S machine[R], R any] struct {
 	logger    *slog.Logger
 	now       func() time.Time
 
-	slots chan struct{} // of shards that may load at once; shared
+	slots   chan struct{} // of shards that may load at once; shared
+	workers chan struct{} // of jobs that may run at once; shared
+	counts  *counts       // shared
 	// events are things that happen to the shard: requests, changes of the metadata. They run on the shard's goroutine.
 	events chan func(*runner[S, R])
 	wake   chan struct{}  // the high watermark may have moved
 	jobs   sync.WaitGroup // what runs beside the shard
 	cancel context.CancelFunc
-	ending <-chan struct{} // closed when the shard is to end
+	life   context.Context // ends when the shard is to end
 	done   chan struct{}   // closed when the goroutine has ended: nothing is answered any more
 
 	loads atomic.Int64 // how often the shard was loaded
@@ -88,8 +90,8 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 	ctx, cancel := context.WithCancel(context.Background())
 	one := &runner[S, R]{
 		kind: &h.kind, id: partition, partition: p, epoch: epoch, deliver: h.deliver,
-		logger: h.logger.With("topic", h.kind.topic, "partition", partition), now: h.now, slots: h.slots,
-		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, ending: ctx.Done(), done: make(chan struct{}),
+		logger: h.logger.With("topic", h.kind.topic, "partition", partition), now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
+		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx, done: make(chan struct{}),
 	}
 	go one.run(ctx)
 	return one
@@ -218,6 +220,8 @@ func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R
 	r.end = end
 	r.shard.Committed(min(r.partition.HighWatermark(), r.end))
 	r.absorb(r.shard.Loaded(r.now()))
+	r.counts.loads.Add(1)
+	r.counts.loadTime.Add(int64(r.now().Sub(start)))
 	level := slog.LevelInfo
 	if records == 0 {
 		level = slog.LevelDebug // a fresh topic has fifty of these
@@ -392,12 +396,23 @@ func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
 }
 
 // beside does work that takes long on a goroutine of its own. The shard takes the outcome as an event.
-func (r *runner[S, R]) beside(work func() any) {
+func (r *runner[S, R]) beside(work func(context.Context) any) {
 	r.jobs.Go(func() {
-		outcome := work()
+		select {
+		case r.workers <- struct{}{}:
+		case <-r.life.Done():
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.life, jobTimeout)
+		outcome := work(ctx)
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			r.logger.Warn("regular expressions of a group take too long to resolve; they keep the topics they had", "limit", jobTimeout)
+		}
+		cancel()
+		<-r.workers
 		select {
 		case r.events <- func(r *runner[S, R]) { r.absorb(r.outcome(r.shard, r.now(), outcome)) }:
-		case <-r.ending:
+		case <-r.life.Done():
 		}
 	})
 }
@@ -427,7 +442,7 @@ func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 			return nil, fmt.Errorf("%d bytes of records do not fit in a batch of %d: %w", size, limit, shard.ErrUnknownServer)
 		}
 	}
-	if fx.HasProducer || r.batch != nil && (r.batch.txn || !fx.Splittable && r.batch.builder.Size()+size > limit) {
+	if fx.HasProducer || r.batch != nil && (r.batch.txn || r.batch.builder.Size()+size > limit) {
 		if err := r.flush(); err != nil {
 			return nil, err
 		}
@@ -474,9 +489,12 @@ func (r *runner[S, R]) flush() error {
 	r.batch = nil
 	err := r.partition.Append(b.builder.Bytes(), r.epoch, b.base, b.opts)
 	if err == nil {
+		r.counts.batches.Add(1)
+		r.counts.records.Add(b.last - b.base + 1)
 		r.inFlight = append(r.inFlight, b)
 		return nil
 	}
+	r.counts.failed.Add(1)
 	r.logger.Warn("coordinator records were not written", "leader_epoch", r.epoch, "base_offset", b.base, "records", b.last-b.base+1, "cause", err)
 	r.shard.Revert(b.base)
 	r.end = b.base
@@ -546,6 +564,7 @@ func (r *runner[S, R]) expire() {
 		}
 		replies, writes := b.replies, b.writes
 		b.replies, b.writes = nil, nil
+		r.counts.failed.Add(1)
 		b.tell(shard.ErrCoordinatorNotAvailable)
 		r.fail(replies, writes, context.DeadlineExceeded)
 	}

@@ -19,6 +19,7 @@ const TransactionTopic = "__transaction_state"
 // TransactionOptions of a Transactions.
 type TransactionOptions struct {
 	Config txn.Config
+	NodeID int32 // of this broker
 	// CommitTimeout is how long a request waits for its record to be replicated. Zero: 30 s.
 	CommitTimeout time.Duration
 	// ProducerID waits until producer ids are at hand. A request that found none is tried again afterwards.
@@ -55,7 +56,7 @@ func NewTransactions(opts TransactionOptions) *Transactions {
 			}
 		},
 	}, opts.Logger, opts.Now)
-	t.markers = newMarkerSender(t.host, opts.WriteMarkers)
+	t.markers = newMarkerSender(t.host, opts.NodeID, opts.WriteMarkers)
 	return t
 }
 
@@ -130,6 +131,9 @@ func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.End
 
 // Describe shows one transactional id.
 func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description, error) {
+	if id == "" && !t.isClosed() { // "not available" comes first
+		return txn.Description{Err: txn.ErrInvalidRequest}, nil
+	}
 	one, err := t.shardOf(id)
 	if err != nil {
 		return txn.Description{}, err

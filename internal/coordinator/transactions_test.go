@@ -25,9 +25,14 @@ type leaders struct {
 	mu      sync.Mutex
 	written []string // broker, producer, epoch, coordinator epoch, partitions
 	answer  func(broker int32, m Marker) []MarkerOutcome
+	silent  func(broker int32, m Marker) bool // a request with such a marker is never answered
 }
 
-func (l *leaders) write(_ context.Context, broker int32, markers []Marker) [][]MarkerOutcome {
+func (l *leaders) write(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome {
+	if l.silent != nil && slices.ContainsFunc(markers, func(m Marker) bool { return l.silent(broker, m) }) {
+		<-ctx.Done()
+		return nil
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var outcomes [][]MarkerOutcome
@@ -76,8 +81,8 @@ func imageOf(t *testing.T, leaders ...int32) *metadata.Image {
 func newTestTransactions(t *testing.T, p *memoryPartition, l *leaders, epoch int32) *Transactions {
 	ids := int64(4000)
 	tx := NewTransactions(TransactionOptions{
-		Config:       txn.Config{NextProducerID: func() (int64, bool) { ids++; return ids - 1, true }},
-		WriteMarkers: l.write, Logger: slog.New(slog.DiscardHandler),
+		Config: txn.Config{NextProducerID: func() (int64, bool) { ids++; return ids - 1, true }},
+		NodeID: 1, WriteMarkers: l.write, Logger: slog.New(slog.DiscardHandler),
 	})
 	tx.image.Store(imageOf(t, 1, 2))
 	tx.level.Store(2)
@@ -442,6 +447,42 @@ func TestUnverifiedOffsets(t *testing.T) {
 		}
 		if got := errors.Is(writeError(group.ErrNotCoordinator), shard.ErrNotCoordinator); !got {
 			t.Error("the shards' errors are not one")
+		}
+	})
+}
+
+// A partition on this broker whose marker is not replicated holds up its own transaction, and no other.
+func TestSlowLocalMarkerHoldsUpNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tx := newTestTransactions(t, newMemoryPartition(), &leaders{silent: func(_ int32, m Marker) bool { return m.Partitions[0].Partition == 0 }}, 0)
+		defer tx.Close()
+		tx.image.Store(imageOf(t, 1, 1))
+		mustAddAndEnd(t, tx, "slow", mustInit(t, tx, "slow"), both()[0])
+		mustAddAndEnd(t, tx, "other", mustInit(t, tx, "other"), both()[1])
+		synctest.Wait()
+		if slow, other := stateOf(t, tx, "slow"), stateOf(t, tx, "other"); slow != "PrepareCommit" || other != "CompleteCommit" {
+			t.Errorf("the slow one is %s, the other %s", slow, other)
+		}
+	})
+}
+
+// Markers that were sent to, or wait for, a broker that is cut off go to the next leader as soon as there is one.
+func TestMarkersFollowTheLeaderFromASilentBroker(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tx := newTestTransactions(t, newMemoryPartition(), &leaders{silent: func(broker int32, _ Marker) bool { return broker == 2 }}, 0)
+		defer tx.Close()
+		ids := []string{"sent", "queued"}
+		for _, id := range ids {
+			mustAddAndEnd(t, tx, id, mustInit(t, tx, id), both()[1])
+			synctest.Wait()
+		}
+		tx.image.Store(imageOf(t, 1, 1))
+		tx.markers.poke()
+		<-time.After(2 * markerPause)
+		for _, id := range ids {
+			if got := stateOf(t, tx, id); got != "CompleteCommit" {
+				t.Errorf("%s is %s", id, got)
+			}
 		}
 	})
 }

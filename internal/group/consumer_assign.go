@@ -27,6 +27,7 @@ func Assignors() []string { return []string{assignorUniform, assignorRange} }
 type assignee struct {
 	id         string
 	instanceID *string
+	rack       string     // "": not known
 	topics     [][16]byte // those that exist, sorted
 	had        []TopicPartitions
 }

@@ -47,17 +47,17 @@ func TestC013_instance_in_use(t *testing.T) {
 	converse(t, "C013")
 }
 
-func TestC014_acknowledging(t *testing.T) {
-	// Revocation is acknowledged only by a list of what is owned without it: not by silence, nor by one that still has it.
+func TestC014_C015_C016_acknowledging(t *testing.T) {
+	// Revocation is acknowledged only by a list of what is owned without it: not by silence, nor by one that still has it. The member that waited is told at its next heartbeat; after that only a full heartbeat is answered with the assignment.
 	converse(t, "C014")
 }
 
-func TestC017_names_change(t *testing.T) {
-	// A topic that a member does not name any more is taken from it in the same heartbeat, and the epoch rises.
+func TestC017_C018_names_change(t *testing.T) {
+	// A topic that a member does not name any more is taken from it in the same heartbeat, and the epoch rises; another rack or timeout is written without a new epoch.
 	converse(t, "C017")
 }
 
-func TestC019_topics_change(t *testing.T) {
+func TestC019_C020_topics_change(t *testing.T) {
 	// Partitions that are added are assigned at the next heartbeat; those of a deleted topic are gone.
 	converse(t, "C019")
 }
@@ -72,9 +72,9 @@ func TestC026_commits_across_epochs(t *testing.T) {
 	converse(t, "C026")
 }
 
-func TestC033_load(t *testing.T) {
+func TestC032_load(t *testing.T) {
 	// After a load every member is as it was, and its session and the time it has to let go begin anew.
-	converse(t, "C033")
+	converse(t, "C032")
 }
 
 func TestC028_upgrade_and_downgrade(t *testing.T) {
@@ -115,4 +115,29 @@ func TestB119_subscriptions_change(t *testing.T) {
 func TestFailedConversions(t *testing.T) {
 	// What was to change a group and could not be written is done again by the next request: an empty consumer group becomes a classic one, topics that grew are assigned; and a heartbeat that is refused leaves an empty classic group as it was.
 	converse(t, "failed_conversions")
+}
+
+func TestUpgradeInARebalance(t *testing.T) {
+	// A member of the consumer protocol that comes in the first rebalance is told to ask again; in a later one it gets nothing that a cooperative member says it owns.
+	converse(t, "upgrade_in_a_rebalance")
+}
+
+func TestDowngradeThenLoad(t *testing.T) {
+	// A coordinator that loads a group between its downgrade and its next generation rebalances it: what the last member had is nobody's.
+	converse(t, "downgrade_then_load")
+}
+
+func TestDowngradeByAStaticMember(t *testing.T) {
+	// The last member of the consumer protocol comes back under its instance id with the classic protocol: the group is a classic one.
+	converse(t, "downgrade_by_a_static_member")
+}
+
+func TestOnlyClassicMembersLeft(t *testing.T) {
+	// In a consumer group that may not be downgraded, classic members are told to join for what a member that left had.
+	converse(t, "only_classic_members_left")
+}
+
+func TestB149_retention_in_a_transaction(t *testing.T) {
+	// An offset that an open transaction commits outlives the retention, and stands with the commit.
+	converse(t, "retention_in_a_transaction")
 }

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -93,26 +94,58 @@ func (s *Shard) byIDs(named map[string][]int32) ownership {
 	return o
 }
 
+// holdings are the partitions that each member of a classic group may be working on; false if that cannot be read. In a
+// cooperative rebalance (KIP-429) assignments do not tell: a member keeps what it said it owns until it has joined again
+// without it.
+func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
+	type claim struct {
+		member     int
+		partitions map[string][]int32
+	}
+	var sinceAssigned, assigned, beforeAssigned []claim // where they disagree the newest counts
+	holdings := make([]ownership, len(g.members))
+	for i, m := range g.members {
+		sub, subscribed := readSubscription(m.metadataOf(g.protocol))
+		named, userData, ok := readAssignment(m.assignment)
+		if !subscribed || !ok || userData {
+			return nil, false
+		}
+		holdings[i], assigned = ownership{}, append(assigned, claim{i, named})
+		if m.joining || g.state == CompletingRebalance {
+			sinceAssigned = append(sinceAssigned, claim{i, sub.owned})
+		} else {
+			beforeAssigned = append(beforeAssigned, claim{i, sub.owned})
+		}
+	}
+	taken := map[partitionID]bool{}
+	for _, c := range slices.Concat(sinceAssigned, assigned, beforeAssigned) {
+		for p := range s.byIDs(c.partitions) {
+			if !taken[p] {
+				taken[p], holdings[c.member][p] = true, g.generation
+			}
+		}
+	}
+	return holdings, true
+}
+
 // upgrade turns a classic group with members into one of the consumer protocol, for a member of that which comes. What
-// they were assigned stays theirs; requests that wait are told to join anew.
+// they have stays theirs; requests that wait are told to join anew.
 func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
-	if s.config.NoUpgrade || g.protocolType != consumerProtocolType || g.protocol == nil || len(g.members) > s.config.ConsumerMaxSize {
+	if s.config.NoUpgrade || g.protocolType != consumerProtocolType || len(g.members) > s.config.ConsumerMaxSize {
+		return ErrGroupIDNotFound
+	}
+	if g.protocol == nil {
+		// Its first rebalance is under way, and ends soon. Clients ask again after this error; "not found" would end them.
+		return ErrCoordinatorNotAvailable
+	}
+	holdings, ok := s.holdings(g)
+	if !ok {
 		return ErrGroupIDNotFound
 	}
 	var members, targets, currents []Record
-	for _, m := range g.members {
-		sub, ok := readSubscription(m.metadataOf(g.protocol))
-		if !ok {
-			return ErrGroupIDNotFound
-		}
-		named, userData, ok := readAssignment(m.assignment)
-		if !ok || userData {
-			return ErrGroupIDNotFound
-		}
-		has := s.byIDs(named)
-		for p := range has {
-			has[p] = g.generation
-		}
+	for i, m := range g.members {
+		sub, _ := readSubscription(m.metadataOf(g.protocol))
+		has := holdings[i]
 		classic := &ClassicMember{SessionTimeoutMs: int32(m.sessionTimeout.Milliseconds())}
 		for _, p := range m.protocols {
 			classic.Protocols = append(classic.Protocols, ClassicProtocol{p.name, p.metadata})
@@ -151,11 +184,17 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
 }
 
 // downgrade turns a consumer group into a classic one when, without the members that go, only such are left that speak
-// the classic protocol. They are assigned what the target says, and rebalance at once.
-func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, fx *Effects) bool {
+// the classic protocol. They are assigned what the target says, and rebalance at once. turned are members that speak
+// it from now on.
+func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned map[string]*ClassicMember, fx *Effects) bool {
 	left := len(g.members.Newest()) - len(gone)
-	if left == 0 || s.config.NoDowngrade || left > s.config.MaxSize || g.classic < left {
+	if left == 0 || s.config.NoDowngrade || left > s.config.MaxSize || g.classic+len(turned) < left {
 		return false
+	}
+	for id, v := range g.members.Newest() {
+		if v.Classic == nil && turned[id] == nil && !slices.Contains(gone, id) {
+			return false
+		}
 	}
 	epoch, _ := g.groupEpoch()
 	classic := newClassicGroup(now, g.id, s.held)
@@ -165,15 +204,13 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, fx *Ef
 		if slices.Contains(gone, id) {
 			continue
 		}
-		if v.Classic == nil {
-			return false
-		}
+		speaks := cmp.Or(turned[id], v.Classic)
 		m := &member{
 			id: id, instanceID: v.InstanceID, clientID: v.ClientID, clientHost: v.ClientHost,
-			sessionTimeout: millis(v.Classic.SessionTimeoutMs), rebalanceTimeout: millis(v.RebalanceTimeoutMs), synced: true,
+			sessionTimeout: millis(speaks.SessionTimeoutMs), rebalanceTimeout: millis(v.RebalanceTimeoutMs), synced: true,
 		}
 		version := int16(0)
-		for i, p := range v.Classic.Protocols {
+		for i, p := range speaks.Protocols {
 			if sub, ok := readSubscription(p.Metadata); ok && i == 0 {
 				version = sub.version
 			}
@@ -186,7 +223,11 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, fx *Ef
 	classic.enter(now, Stable)
 
 	s.deleteConsumer(g, fx)
-	fx.Append(classic.record(assigned))
+	// What the members that go had is nobody's in this generation. Written without a leader, it tells a coordinator that
+	// loads it to rebalance too.
+	unfinished := classic.record(assigned)
+	unfinished.Value.Leader = nil
+	fx.Append(unfinished)
 	s.soft.groups[g.id] = classic
 	s.held.add(groupSize)
 	for _, m := range classic.members {
@@ -223,9 +264,12 @@ func (s *Shard) joinConsumers(now time.Time, g *consumerGroup, j *join, fx *Effe
 		return
 	}
 	*fx = own
-	fx.ReplyAfterCommit(j.to, reply)
+	if reply != nil {
+		fx.ReplyAfterCommit(j.to, reply)
+	}
 }
 
+// joinConsumer gives neither reply nor error when the group has become a classic one, which answers the join.
 func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effects) (*JoinReply, error) {
 	req := j.req
 	known, isKnown := g.members.Get(req.MemberID)
@@ -268,6 +312,10 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	b.classic = &ClassicMember{SessionTimeoutMs: req.SessionTimeoutMillis}
 	for _, p := range j.protocols {
 		b.classic.Protocols = append(b.classic.Protocols, ClassicProtocol{p.name, p.metadata})
+	}
+	if b.replaced != "" && known.Classic == nil && s.downgrade(now, g, nil, map[string]*ClassicMember{owner: b.classic}, fx) {
+		s.joinUnknown(now, s.soft.groups[g.id], j, fx)
+		return nil, nil
 	}
 	rebalance := req.RebalanceTimeoutMillis
 	if req.Version == 0 || rebalance < 0 {
@@ -353,6 +401,9 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	current := g.currentOf(req.MemberID)
 	target, _ := g.targetEpoch()
 	step := current.Epoch < target || current.State == memberUnrevoked
+	if epoch, _ := g.groupEpoch(); g.classic == len(g.members.Newest()) && s.targetDue(now, g, epoch) {
+		step = true // no ConsumerGroupHeartbeat will come to have the target worked out: a join must
+	}
 	if current.State == memberUnreleased {
 		subscribed := s.subscriptionOf(g, m)
 		for p := range eachPartition(g.targetOf(req.MemberID)) {

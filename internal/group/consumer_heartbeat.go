@@ -106,6 +106,9 @@ func (s *Shard) consumerHeartbeat(now time.Time, client RequestContext, req *kms
 	if err := b.update(); err != nil {
 		return nil, err
 	}
+	if !b.current().known() && (req.Topics == nil || len(req.Topics) > 0) {
+		return nil, ErrFencedMemberEpoch
+	}
 	b.raiseEpoch()
 	b.assign()
 	reply := b.reconcile()
@@ -253,9 +256,6 @@ func (b *beat) checkEpoch() error {
 			}
 		}
 	}
-	if unknown := current.State < memberStable || current.State > memberUnreleased; unknown && (b.req.Topics == nil || len(b.req.Topics) > 0) {
-		return ErrFencedMemberEpoch // a state that a later version wrote
-	}
 	return nil
 }
 
@@ -326,7 +326,7 @@ func (b *beat) update() error {
 		case newRegex == "" || resolved:
 			b.raise = true
 		case b.g.byRegex[newRegex] == 0:
-			if _, err := compileRegex(newRegex); err != nil {
+			if err := checkRegex(newRegex); err != nil {
 				return fmt.Errorf("%w: %v", ErrInvalidRegularExpression, err)
 			}
 		}
@@ -481,17 +481,21 @@ func (c *Config) preferred(counts map[string]int) string {
 	return best
 }
 
-// assign works out a new target if the group epoch asks for one, and the last is old enough.
+// targetDue says whether the group epoch asks for a new target, and the last is old enough.
+func (s *Shard) targetDue(now time.Time, g *consumerGroup, epoch int32) bool {
+	target, at := g.targetEpoch()
+	since := now.UnixMilli() - at // below zero: by the clock of another coordinator
+	return epoch > target && (at == 0 || since < 0 || since >= s.consumerSettings(g.id).AssignmentInterval.Milliseconds())
+}
+
+// assign works out a new target if one is due.
 func (b *beat) assign() {
-	at := int64(0)
-	b.targetEpoch, at = b.g.targetEpoch()
+	b.targetEpoch, _ = b.g.targetEpoch()
 	b.target = b.g.targetOf(b.id)
 	if b.replaced != "" {
 		b.target = b.g.targetOf(b.replaced)
 	}
-	interval := b.s.consumerSettings(b.g.id).AssignmentInterval
-	since := b.now.UnixMilli() - at // below zero: by the clock of another coordinator
-	if b.epoch <= b.targetEpoch || at != 0 && since >= 0 && since < interval.Milliseconds() {
+	if !b.s.targetDue(b.now, b.g, b.epoch) {
 		return
 	}
 	members := make(map[string]*ConsumerMemberValue, len(b.g.members.Newest())+1)
@@ -514,6 +518,9 @@ func (b *beat) assign() {
 		}
 		b.fx.Append(&ConsumerTargetMemberRecord{Group: b.g.id, Member: id, Value: v})
 	}
+	// The target of a large group may not fit in one batch. A part of it does no harm: its epoch is written last, so it is
+	// worked out again, and no target gives a member what another still has. Half a conversion would.
+	b.fx.Splittable = b.converts == nil
 	b.target, b.targetEpoch = target[b.id], b.epoch
 	b.fx.Append(&ConsumerTargetRecord{Group: b.g.id, Value: &ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()}})
 }
@@ -528,7 +535,7 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 		came.Epoch, came.PreviousEpoch = 0, 0
 		current = &came
 	}
-	if current.State < memberStable || current.State > memberUnreleased {
+	if !current.known() {
 		came := *current
 		came.State = memberUnreleased
 		current = &came
@@ -561,7 +568,7 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 	b.s.refreshRegexes(b)
 
 	full := req.RebalanceTimeoutMillis != -1 && (req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil) && req.Topics != nil
-	reply := &ConsumerHeartbeatReply{MemberID: b.id, Epoch: next.Epoch, Interval: settings.HeartbeatInterval}
+	reply := &ConsumerHeartbeatReply{MemberID: b.id, Epoch: next.Epoch, Interval: b.s.nextHeartbeat(b.now, g, settings.HeartbeatInterval)}
 	if req.MemberEpoch == 0 || full || !samePartitions(next.Assigned, current.Assigned) {
 		reply.Assignment, reply.HasAssignment = next.Assigned, true
 	}

@@ -25,6 +25,7 @@ type softConsumer struct {
 	checked *metadata.Image            // the one that the group's topics were last compared with, and what they looked like
 	hash    int64
 	regexes regexRefresh
+	expiry  nextExpiry
 }
 
 // The consumerClocks of a member are its session, and the times it has for what it must do.
@@ -54,6 +55,45 @@ func (s *Shard) clocksOf(group, member string) *consumerClocks {
 
 func (s *Shard) restartConsumerSession(now time.Time, group, member string, timeout time.Duration) {
 	s.startFence(now, &s.clocksOf(group, member).session, group, member, timeout)
+}
+
+// A nextExpiry is when the first session of a group ends, unless its member is heard of before.
+type nextExpiry struct {
+	at       time.Time
+	lookedAt time.Time
+	called   int // members that were told to come then
+}
+
+// Members are called this long after a session ends, and this far apart, so that they do not all come at once.
+const (
+	callMargin  = 25 * time.Millisecond
+	callSpacing = 200 * time.Microsecond
+)
+
+// nextHeartbeat is when a member is to send its next heartbeat: after the group's interval, or, if a silent member will be
+// removed before that, just after the removal. A coordinator can hand out partitions only in answers to heartbeats; this
+// way those of a dead member do not lie idle for up to another interval, at the cost of one early heartbeat each.
+func (s *Shard) nextHeartbeat(now time.Time, g *consumerGroup, interval time.Duration) time.Duration {
+	soft := s.softConsumer(g.id)
+	e := &soft.expiry
+	if now.Sub(e.lookedAt) >= interval/4 { // not at each heartbeat: it takes a look at every member
+		var first time.Time
+		for id, clocks := range soft.clocks {
+			if _, member := g.members.Get(id); member && clocks.session.running() && (first.IsZero() || clocks.session.at.Before(first)) {
+				first = clocks.session.at
+			}
+		}
+		if !first.Equal(e.at) {
+			e.at, e.called = first, 0
+		}
+		e.lookedAt = now
+	}
+	until := e.at.Sub(now)
+	if until < 0 || until >= interval {
+		return interval
+	}
+	e.called++
+	return min(until+callMargin+time.Duration(e.called)*callSpacing, interval)
 }
 
 // startRebalanceClock gives a member time to let go of partitions. It is not stopped when the member has: when it runs
@@ -163,7 +203,7 @@ func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
 // again; one that runs out later finds nobody. If only members of the classic protocol are left, the group may
 // become a classic one.
 func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []string, fx *Effects) {
-	if s.downgrade(now, g, members, fx) {
+	if s.downgrade(now, g, members, nil, fx) {
 		return
 	}
 	gone := map[string]*ConsumerMemberValue{}
@@ -256,6 +296,16 @@ func (s *Shard) topicsHash(names map[string]int) int64 {
 	return int64(h.Sum64())
 }
 
+// partitionRacks are the racks that have a replica of a partition, sorted.
+func (s *Shard) partitionRacks(id partitionID) []string {
+	if topic, ok := s.image.TopicByID(id.topic); ok {
+		if p, ok := topic.Partition(id.partition); ok {
+			return s.racksOf(p.Replicas)
+		}
+	}
+	return nil
+}
+
 func (s *Shard) racksOf(replicas []int32) []string {
 	var racks []string
 	for _, id := range replicas {
@@ -287,11 +337,18 @@ func (s *Shard) newTarget(g *consumerGroup, members map[string]*ConsumerMemberVa
 			}
 		}
 	}
+	racks := map[string]bool{}
+	for _, broker := range s.image.Brokers().All() {
+		racks[deref(broker.Rack)] = true
+	}
 	ids := sortedKeys(members)
 	all := make([]assignee, len(ids))
 	for i, id := range ids {
 		m := members[id]
 		a := assignee{id: id, instanceID: m.InstanceID, had: had(id)}
+		if racks[deref(m.RackID)] { // one without a broker is as good as none
+			a.rack = deref(m.RackID)
+		}
 		for _, name := range m.Topics {
 			if topic, ok := resolve(name); ok {
 				a.topics = append(a.topics, topic)
@@ -303,7 +360,9 @@ func (s *Shard) newTarget(g *consumerGroup, members map[string]*ConsumerMemberVa
 		all[i] = a
 	}
 	target := make(map[string][]TopicPartitions, len(ids))
-	for i, set := range assignors[assignor](all, partitions) {
+	sets := assignors[assignor](all, partitions)
+	alignRacks(all, sets, assignor == assignorRange, s.partitionRacks)
+	for i, set := range sets {
 		target[ids[i]] = listOf(set)
 	}
 	return target

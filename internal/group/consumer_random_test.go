@@ -90,7 +90,7 @@ func workedOnByOne(t *testing.T, seed uint64, r *rig, members []*randomMember) {
 
 // TestC035_random_members: whatever members, brokers and topics do, no partition has two owners, no member's epoch is
 // above the target's and the target's not above the group's (the rig looks after every step); a revert at any offset is
-// the same as a fresh replay; and when all is quiet every partition is assigned, evenly where all subscribe alike (C-023).
+// the same as a fresh replay; and when all is quiet every partition is assigned, evenly where all subscribe alike.
 func TestC035_random_members(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(40) {

@@ -111,6 +111,11 @@ const (
 	memberUnreleased int8 = 2
 )
 
+// known is false for a state that a later version wrote.
+func (v *ConsumerCurrentValue) known() bool {
+	return v.State >= memberStable && v.State <= memberUnreleased
+}
+
 // TopicPartitions are partitions of one topic, sorted. Epochs, unless nil, are as many: in which epoch of the member
 // each was assigned to it.
 type TopicPartitions struct {

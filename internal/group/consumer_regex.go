@@ -1,8 +1,12 @@
 package group
 
 import (
+	"context"
+	"errors"
 	"maps"
+	"math"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"time"
 
@@ -34,21 +38,57 @@ type RegexResult struct {
 	topics map[string][]string
 }
 
+// maxRegexSize bounds a regular expression with its repetitions written out, and so the time that one name takes to match.
+const maxRegexSize = 100_000
+
+var errRegexTooLarge = errors.New("it is too large")
+
+// checkRegex says what is wrong with a regular expression. It compiles nothing, so it is cheap enough for the shard.
+func checkRegex(text string) error {
+	if len(text) > math.MaxInt16 { // it is part of a record's key
+		return errRegexTooLarge
+	}
+	parsed, err := syntax.Parse(text, syntax.Perl)
+	if err == nil && regexSize(parsed) > maxRegexSize {
+		return errRegexTooLarge
+	}
+	return err
+}
+
+// regexSize is about how many instructions re compiles to.
+func regexSize(re *syntax.Regexp) int {
+	size := 1
+	if re.Op == syntax.OpLiteral {
+		size = len(re.Rune)
+	}
+	for _, sub := range re.Sub {
+		size += regexSize(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		size *= max(re.Min, re.Max, 1)
+	}
+	return size
+}
+
 // compileRegex compiles a regular expression that has to match whole names.
 func compileRegex(text string) (*regexp.Regexp, error) {
-	if _, err := regexp.Compile(text); err != nil {
+	if err := checkRegex(text); err != nil {
 		return nil, err
 	}
 	return regexp.Compile("^(?:" + text + ")$")
 }
 
-// run resolves: whole names count, and only topics of which the client may know.
-func (j *regexJob) run() *RegexResult {
+// run resolves: whole names count, and only topics of which the client may know. Expressions that are not finished when
+// ctx ends are left out of the result, and so keep what they matched before.
+func (j *regexJob) run(ctx context.Context) *RegexResult {
 	result := &RegexResult{group: j.group, image: j.image, topics: map[string][]string{}}
 	for _, text := range j.regexes {
 		matched := []string{}
-		if re, err := compileRegex(text); err == nil { // it was compiled before; an old version's may not be
+		if re, err := compileRegex(text); err == nil { // it was checked before; an old version's may not be
 			for name := range j.image.Topics().All() {
+				if ctx.Err() != nil {
+					return result
+				}
 				if re.MatchString(name) && (j.mayDescribe == nil || j.mayDescribe(name)) {
 					matched = append(matched, name)
 				}
@@ -89,7 +129,7 @@ func (s *Shard) refreshRegexes(b *beat) {
 	}
 	soft.running = true
 	job := &regexJob{group: b.g.id, regexes: sortedKeys(used), mayDescribe: b.client.MayDescribe, image: s.image}
-	b.fx.Beside = func() any { return job.run() }
+	b.fx.Beside = func(ctx context.Context) any { return job.run(ctx) }
 }
 
 // topicsMade says whether a topic was made between two images.

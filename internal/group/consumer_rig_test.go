@@ -1,6 +1,7 @@
 package group
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -108,7 +109,7 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		jobs := r.jobs
 		r.jobs = nil
 		for _, job := range jobs {
-			r.apply(r.s.RegexesResolved(r.now, job().(*RegexResult)))
+			r.apply(r.s.RegexesResolved(r.now, job(context.Background()).(*RegexResult)))
 		}
 	case "describe-consumer":
 		d := r.s.DescribeConsumerGroup(group)

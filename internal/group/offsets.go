@@ -229,7 +229,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(TopicPartit
 			p := FetchedPartition{Partition: partition, Offset: -1, LeaderEpoch: -1}
 			entry, ok := offset(req.Group, tp)
 			switch {
-			case unstable(tp):
+			case unstable(tp) && !mutantUnstableUnseen:
 				p.Err = ErrUnstableOffsetCommit
 			case ok && (t.TopicID == [16]byte{} || entry.TopicID == [16]byte{} || entry.TopicID == t.TopicID):
 				p.Offset, p.LeaderEpoch, p.Metadata = entry.Offset, entry.LeaderEpoch, entry.Metadata

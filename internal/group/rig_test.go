@@ -1,6 +1,7 @@
 package group
 
 import (
+	"context"
 	"fmt"
 	"sort"
 	"strings"
@@ -29,7 +30,7 @@ type rig struct {
 	told    func(name string, response Response) // of each answer; may be nil
 	image   *metadata.Image
 	images  int64
-	jobs    []func() any // asked for and not done yet
+	jobs    []func(context.Context) any // asked for and not done yet
 }
 
 type rigRecord struct {

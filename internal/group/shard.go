@@ -263,6 +263,9 @@ func (s *Shard) group(now time.Time, id string) *classicGroup {
 	for _, m := range g.members {
 		s.restartSession(now, g, m)
 	}
+	if len(g.members) > 0 && value.Leader == nil { // see downgrade
+		s.prepareRebalance(now, g, &Effects{}) // nobody has joined, so it has no effects
+	}
 	return g
 }
 

@@ -77,7 +77,7 @@ func (p *producers) firstUnstable() (int64, bool) {
 		first, ok = p.open[0].first, true
 	}
 	for _, t := range p.unreplicated {
-		if !ok || t.first < first {
+		if (!ok || t.first < first) && !mutantStableTooEarly {
 			first, ok = t.first, true
 		}
 	}

@@ -74,7 +74,7 @@ func (l *Log) guardTxn(id int64, e int16, first int32, v2 bool) (TxnGuard, error
 		g = &guard{epoch: e, lowest: first, v2: v2, since: l.now().UnixMilli()}
 		l.guards[id] = g
 	case e > g.epoch:
-		g.epoch, g.lowest = e, first
+		g.epoch, g.lowest, g.v2 = e, first, v2
 	case e == g.epoch:
 		g.lowest = min(g.lowest, first)
 	}

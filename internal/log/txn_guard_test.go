@@ -27,7 +27,7 @@ func (x *tester) verified(b record.Batch, g TxnGuard) (AppendInfo, error) {
 
 // A marker that comes while the coordinator is asked ends the transaction that the answer is about: the batch that comes
 // with it is refused, and one that was asked about since is not (coordinator answers that are late).
-func TestMarkerEndsAVerification(t *testing.T) {
+func TestT022_marker_ends_a_verification(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	b := idempotent(1, 0, 0, 2, true)
@@ -188,5 +188,21 @@ func TestMarkerOfTheLastEpoch(t *testing.T) {
 	}
 	if st := x.log.ProducerStates(); st[0].TxnStartOffset != -1 {
 		t.Errorf("%+v", st)
+	}
+}
+
+// A guard that a producer of one transaction version left behind goes by the version of the next producer: the marker of
+// the same epoch ends a transaction of the old version, and precedes one of version 2.
+func TestRaisedGuardTakesTheNewVersion(t *testing.T) {
+	t.Parallel()
+	for _, v2 := range []bool{false, true} {
+		x := newTester(t, Config{}).open()
+		x.guarded(idempotent(1, 0, 0, 1, true), !v2)
+		b := idempotent(1, 1, 0, 1, true)
+		g := x.guarded(b, v2)
+		x.end(marker(1, 1, false, 0))
+		if _, err := x.verified(b, g); (err == nil) != v2 {
+			t.Errorf("version 2 is %t: %v", v2, err)
+		}
 	}
 }

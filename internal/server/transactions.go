@@ -385,12 +385,9 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 		out.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return
 	}
-	var found txn.Description
-	err := txn.ErrInvalidRequest
-	if id != "" {
-		if found, err = a.Txns.Describe(r.Context(), id); err == nil {
-			err = found.Err
-		}
+	found, err := a.Txns.Describe(r.Context(), id)
+	if err == nil {
+		err = found.Err
 	}
 	if err != nil {
 		out.ErrorCode = errorCode(unanswered(err))

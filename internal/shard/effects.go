@@ -1,6 +1,9 @@
 package shard
 
-import "errors"
+import (
+	"context"
+	"errors"
+)
 
 // Errors of every coordinator, under Kafka's names.
 var (
@@ -42,14 +45,14 @@ type Effects[R any] struct {
 	HasProducer   bool
 	// Guard is the runtime's: what the log wants to see with a transactional batch.
 	Guard any
-	// Splittable: the records need not be in one batch. Otherwise they are written together or not at all.
+	// Splittable: records that are too many for one batch may fill several. Otherwise they are written together or not at all.
 	Splittable bool
 	Replies    []Reply
 	// Write, unless 0, is to be given to Finish when the records are committed or have failed.
 	Write WriteID
 	// Beside, unless nil, is work that takes long and touches nothing of the shard: it is to be done on another
-	// goroutine, and its outcome given to the shard as an event.
-	Beside func() any
+	// goroutine, and its outcome given to the shard as an event. When ctx ends it returns soon, with what it has by then.
+	Beside func(ctx context.Context) any
 }
 
 // Append adds records.

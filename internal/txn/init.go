@@ -136,7 +136,7 @@ func (s *Shard) fence(now time.Time, m *Metadata) (*Metadata, error) {
 	if s.level >= Version2 {
 		next.ClientVersion = Version2
 	}
-	if m.ProducerEpoch > lastEpoch { // damage: there is no epoch above it
+	if m.ProducerEpoch > lastEpoch || mutantFenceKeepsEpoch { // damage: there is no epoch above it
 		return next, nil
 	}
 	if m.exhausted() && s.level >= Version2 {

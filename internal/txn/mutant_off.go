@@ -5,6 +5,8 @@ package txn
 // Planted bugs that builds with the tag "mutants" can switch on, to show that some test sees them. In this build
 // they are constants, and the compiler removes them.
 const (
-	mutantEpochUnchecked  = false
-	mutantRevertKeepsLast = false
+	mutantFenceKeepsEpoch   = false
+	mutantMarkersNotResumed = false
+	mutantEpochUnchecked    = false
+	mutantRevertKeepsLast   = false
 )

@@ -6,6 +6,8 @@ import "os"
 
 // The planted bug of this run is named by the environment variable STELE_MUTANT; none when it is empty.
 var (
-	mutantEpochUnchecked  = os.Getenv("STELE_MUTANT") == "txn-epoch-unchecked"
-	mutantRevertKeepsLast = os.Getenv("STELE_MUTANT") == "txn-revert-keeps-last"
+	mutantFenceKeepsEpoch   = os.Getenv("STELE_MUTANT") == "txn-fence-keeps-epoch"
+	mutantMarkersNotResumed = os.Getenv("STELE_MUTANT") == "txn-markers-not-resumed"
+	mutantEpochUnchecked    = os.Getenv("STELE_MUTANT") == "txn-epoch-unchecked"
+	mutantRevertKeepsLast   = os.Getenv("STELE_MUTANT") == "txn-revert-keeps-last"
 )

@@ -135,7 +135,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 	s.loaded = true
 	s.nextAbort, s.nextExpiry = now.Add(s.config.AbortInterval), now.Add(s.config.ExpiryInterval)
 	for _, id := range s.sortedIDs() {
-		if m, ok := s.ids.Committed(id); ok && m.State.prepared() {
+		if m, ok := s.ids.Committed(id); ok && m.State.prepared() && !mutantMarkersNotResumed {
 			s.decide(id, m)
 		}
 	}

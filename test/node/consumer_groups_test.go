@@ -67,7 +67,7 @@ func TestC001_consumer_protocol_off(t *testing.T) {
 	}
 }
 
-func TestC002_malformed_heartbeats(t *testing.T) {
+func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
 	// Each malformed heartbeat is answered 42 with a message, without a member id and in epoch 0; an empty member id is made by the coordinator in v0 and refused in v1 (C-003); an unknown assignor is 112 (C-004).
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -160,14 +160,8 @@ func TestC031_describe_of_a_mixed_group(t *testing.T) {
 			t.Errorf("v%d: an unknown group %d, none %d", version, groups[1].ErrorCode, groups[2].ErrorCode)
 		}
 	}
-	for _, version := range []int16{5, 6} {
-		d := c.describeGroup(version, group)
-		if d.State != "Dead" || d.ErrorCode != map[int16]int16{5: 0, 6: 69}[version] {
-			t.Errorf("DescribeGroups v%d: %+v", version, d)
-		}
-	}
-	if listed, ok := c.listedGroup(5, group, nil, []string{"consumer"}); !ok || listed.GroupType != "consumer" || listed.ProtocolType != "consumer" {
-		t.Errorf("listed: %+v, %t", listed, ok)
+	if d := c.describeGroup(6, group); d.State != "Dead" || d.ErrorCode != 69 {
+		t.Errorf("DescribeGroups: %+v", d)
 	}
 }
 
@@ -269,5 +263,53 @@ func TestC032_coordinator_moves(t *testing.T) {
 	}
 	if got := beat(consumerBeat("g", "b", epoch+1)); got.ErrorCode != 0 || got.Assignment == nil || len(got.Assignment.Topics[0].Partitions) != 2 {
 		t.Errorf("b gets the others: %+v", got)
+	}
+}
+
+func TestG037_G039_consumer_groups_among_others(t *testing.T) {
+	// DescribeGroups says Dead of a consumer group, with 69 from v6 on; ListGroups shows it in every version, and filters it by its state and its type.
+	t.Parallel()
+	c := shared(t).dial(t)
+	tp, group := c.topic(1), c.groupID()
+	c.joinConsumer(group, "m", tp)
+	for version, want := range map[int16]int16{5: 0, 6: 69} {
+		if d := c.describeGroup(version, group); d.State != "Dead" || d.ErrorCode != want || len(d.Members) > 0 {
+			t.Errorf("DescribeGroups v%d: %+v", version, d)
+		}
+	}
+	for _, f := range []struct {
+		version       int16
+		states, types []string
+		want          bool
+	}{
+		{3, nil, nil, true}, {4, []string{"stable "}, nil, true}, {4, []string{"Reconciling"}, nil, false},
+		{5, nil, []string{"Consumer"}, true}, {5, nil, []string{"classic"}, false}, {5, nil, []string{"odd"}, false},
+	} {
+		if listed, ok := c.listedGroup(f.version, group, f.states, f.types); ok != f.want || ok && (listed.ProtocolType != "consumer" || f.version == 5 && listed.GroupType != "consumer") {
+			t.Errorf("%+v: %+v, %t", f, listed, ok)
+		}
+	}
+}
+
+func TestGroupConfigsTakeEffect(t *testing.T) {
+	// A group's own heartbeat interval is what its members are told, and its own session timeout is when they are removed.
+	t.Parallel()
+	c := start(t, "group.consumer.min.session.timeout.ms=100", "group.consumer.min.heartbeat.interval.ms=10").dial(t)
+	tp, own, other := c.topic(1), c.groupID(), c.groupID()
+	if code := c.alter(ofGroup, own, set("consumer.session.timeout.ms", "200"), set("consumer.heartbeat.interval.ms", "50")); code != 0 {
+		t.Fatalf("alter: error %d", code)
+	}
+	c.wantConfig(ofGroup, own, "consumer.session.timeout.ms", "200", kmsg.ConfigSourceGroupConfig)
+	for group, want := range map[string]int32{own: 50, other: 5000} {
+		if got := c.beat(1, consumerJoin(group, "m", tp.name)); got.HeartbeatIntervalMillis != want {
+			t.Errorf("want an interval of %d: %+v", want, got)
+		}
+	}
+	c.eventually("the silent member is removed", func() bool {
+		_, empty := c.listedGroup(5, own, []string{"Empty"}, nil)
+		return empty
+	})
+	if _, ok := c.listedGroup(5, other, []string{"Stable"}, nil); !ok {
+		t.Error("the other group has lost its member too")
 	}
 }

@@ -395,15 +395,29 @@ func TestS018_marker_on_a_compressed_topic(t *testing.T) {
 
 // TestTransactionalProduce_is_verified: as long as partitions are verified, a transactional batch is taken only when its
 // coordinator confirms it. Where that cannot be asked every version is told to try again (19), and where it knows no such
-// transactional id 49: which of them it is depends on whether another test has made the coordinators. Nothing is stored, and the
+// transactional id 49. Nothing is stored, and the
 // neighbours in the request are not touched. Without a transactional id it is 53, and two producers in one request are 49.
 // With verification switched off the producers up to version 11 are let in; later ones ask for their partition to be added.
 func TestTransactionalProduce_is_verified(t *testing.T) {
 	t.Parallel()
-	n := shared(t)
-	c := n.dial(t)
+	c := start(t, "transaction.state.log.num.partitions=1").dial(t)
+	refusesUnverified(t, c, 19)
+	c.transactor() // now there is a coordinator, and it is loaded
+	refusesUnverified(t, c, 49)
+
+	open := transactional(t)
+	tp, id := open.topic(1, calm), open.producerID()
+	if p := open.inTransaction(12, tp, txnBatch(id, 0, 0, 1)); p.ErrorCode != 19 {
+		t.Errorf("v12, not verified: error %d", p.ErrorCode)
+	}
+	open.store(tp, txnBatch(id, 0, 0, 1), 0)
+	if p := open.inTransaction(12, tp, txnBatch(id, 0, 1, 1)); p.ErrorCode != 0 || p.BaseOffset != 1 {
+		t.Errorf("v12 in a transaction that is open here: error %d", p.ErrorCode)
+	}
+}
+
+func refusesUnverified(t *testing.T, c *client, want int16) {
 	tp, id := c.topic(2, calm), c.producerID()
-	refused := func(code int16) bool { return code == 19 || code == 49 }
 	for version := int16(3); version <= 13; version++ {
 		from := tp
 		if version < 13 {
@@ -411,7 +425,7 @@ func TestTransactionalProduce_is_verified(t *testing.T) {
 		} else {
 			from.name = ""
 		}
-		if p := c.inTransaction(version, from, txnBatch(id, 0, 0, 1)); !refused(p.ErrorCode) || p.BaseOffset != -1 || version >= 5 && p.LogStartOffset != -1 {
+		if p := c.inTransaction(version, from, txnBatch(id, 0, 0, 1)); p.ErrorCode != want || p.BaseOffset != -1 || version >= 5 && p.LogStartOffset != -1 {
 			t.Errorf("v%d: error %d, base offset %d, log start %d", version, p.ErrorCode, p.BaseOffset, p.LogStartOffset)
 		}
 		p := do[*kmsg.ProduceResponse](c, version, produceRequest(version, -1, from, 0, txnBatch(id, 0, 0, 1))).Topics[0].Partitions[0]
@@ -424,7 +438,7 @@ func TestTransactionalProduce_is_verified(t *testing.T) {
 	addProduce(mixed, tp, 1, plain(1, stamp))
 	mixed.TransactionID = &tx
 	got := do[*kmsg.ProduceResponse](c, 11, mixed).Topics[0].Partitions
-	if !refused(got[0].ErrorCode) || got[1].ErrorCode != 0 || got[1].BaseOffset != 0 {
+	if got[0].ErrorCode != want || got[1].ErrorCode != 0 || got[1].BaseOffset != 0 {
 		t.Errorf("neighbours: %+v", got)
 	}
 	two := produceRequest(11, -1, tp, 0, txnBatch(id, 0, 0, 1))
@@ -437,15 +451,5 @@ func TestTransactionalProduce_is_verified(t *testing.T) {
 	}
 	if got := c.end(tp); got != 0 {
 		t.Errorf("the log ends at %d", got)
-	}
-
-	open := transactional(t)
-	tp = open.topic(1, calm)
-	if p := open.inTransaction(12, tp, txnBatch(id, 0, 0, 1)); p.ErrorCode != 19 {
-		t.Errorf("v12, not verified: error %d", p.ErrorCode)
-	}
-	open.store(tp, txnBatch(id, 0, 0, 1), 0)
-	if p := open.inTransaction(12, tp, txnBatch(id, 0, 1, 1)); p.ErrorCode != 0 || p.BaseOffset != 1 {
-		t.Errorf("v12 in a transaction that is open here: error %d", p.ErrorCode)
 	}
 }

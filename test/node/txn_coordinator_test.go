@@ -624,3 +624,24 @@ func TestTransactionsAfterAKill(t *testing.T) {
 		}
 	}
 }
+
+func TestT042_level_is_raised_under_an_open_transaction(t *testing.T) {
+	// transaction.version goes from 1 to 2 while a transaction is open: it ends in its own version, the next in version 2, and both are whole.
+	t.Parallel()
+	c := start(t).dial(t)
+	level := func(upgradeType int8, to int16) {
+		if resp := c.updateFeatures(1, false, upgradeType, map[string]int16{"transaction.version": to}); resp.ErrorCode != 0 {
+			t.Fatalf("to level %d: %+v", to, resp)
+		}
+		c.topic(1) // a broker that knows this topic knows the level
+	}
+	level(2, 1)
+	tp, p := c.topic(1, calm), c.transactor()
+	epoch, codes := p.epoch, append(p.add(3, tp, 0), p.send(11, tp, 0, 2))
+	level(1, 2)
+	codes = append(codes, p.send(11, tp, 2, 1), p.end(4, true), until(t, func() int16 { return p.send(12, tp, 3, 1) }), p.end(5, true))
+	if fmt.Sprint(codes) != "[0 0 0 0 0 0]" || p.epoch != epoch+1 {
+		t.Fatalf("errors %v, epoch %d after %d", codes, p.epoch, epoch)
+	}
+	c.eventually("four records and two markers are stable", func() bool { return c.stable(tp) == 6 })
+}
