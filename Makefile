@@ -38,7 +38,8 @@ differential: ## the same requests to Apache Kafka and to a node, answers compar
 	test/differential/run.sh
 
 sim: ## the simulators, and several brokers; SEEDS=n, ROUNDS=n for more
-	SEEDS=$(SEEDS) $(GO) test ./test/sim -count=1
+	SEEDS=$(SEEDS) $(GO) test ./test/sim -count=1 -run TestGroupSim
+	SEEDS=$$((($(SEEDS) * 5 + 5) / 6)) $(GO) test ./test/sim -count=1 -timeout 3h -v -run TestTransactionSim
 	ROUNDS=$(ROUNDS) $(GO) test ./test/replication -count=1 -timeout 60m
 	SEEDS=$(SEEDS) $(GO) test ./test/sim/storage -count=1 -v -run 'TestStorageSim|TestPowerLoss'
 	SEEDS=$$((($(SEEDS) + 29) / 30)) $(GO) test ./test/sim/control -count=1 -timeout 3h -v -run ControlSim

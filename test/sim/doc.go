@@ -5,4 +5,10 @@
 // a network that loses, repeats and delays, on a log whose high watermark lags, whose appends fail and whose
 // leader moves. The checker is written against the log's bytes and the protocol's answers, and shares no code
 // with what it checks.
+//
+// TestTransactionSim drives both coordinators' shards and real logs: workers copy a topic in transactions of either
+// protocol version, as members of one group that moves between the classic and the consumer protocol. They are killed,
+// paused and replaced while they live; leaders and coordinators are lost with what they had not replicated. It checks
+// P6, P9 and P11 of docs/design.md, and every assignment against a model of the legal ones. Replication, the
+// coordinators' runtime and the requests between brokers are modelled here; test/chaos runs the real ones.
 package sim

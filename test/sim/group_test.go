@@ -131,13 +131,18 @@ func number(t *testing.T, name string, def uint64) uint64 {
 	return n
 }
 
+// seeds are those that the environment asks for: SEED alone, or SEEDS of them, or else so many.
+func seeds(t *testing.T, def uint64) (first, runs uint64) {
+	if os.Getenv("SEED") != "" {
+		return number(t, "SEED", 1), 1
+	}
+	return 1, number(t, "SEEDS", def)
+}
+
 func TestGroupSim(t *testing.T) {
 	// Whatever clients, network, log and leaders do, what the checker demands holds after every event, and once
 	// the faults end the groups come to rest. SEEDS says how many runs, SEED runs one alone.
-	first, runs := uint64(1), number(t, "SEEDS", 10)
-	if os.Getenv("SEED") != "" {
-		first, runs = number(t, "SEED", 1), 1
-	}
+	first, runs := seeds(t, 10)
 	var syncs, commits, stable, unstable int
 	for seed := first; seed < first+runs; seed++ {
 		w, err := runGroups(seed)

@@ -14,10 +14,14 @@ mutants='
 group-commit-keeps-clock    ./internal/group ./test/sim
 group-generation-unchecked  ./internal/group ./test/sim
 group-revert-forgets-one    ./internal/group ./test/sim
-group-revokes-at-once       ./internal/group
+group-revokes-at-once       ./internal/group ./test/sim
 coordinator-answers-uncommitted ./internal/coordinator ./test/sim/cluster
-txn-epoch-unchecked         ./internal/txn
+txn-epoch-unchecked         ./internal/txn ./test/sim
 txn-revert-keeps-last       ./internal/txn
+txn-markers-not-resumed     ./test/sim
+txn-fence-keeps-epoch       ./test/sim
+group-unstable-unseen       ./test/sim
+log-stable-too-early        ./test/sim
 server-produce-overtakes    ./internal/server
 log-cuts-under-readers      ./internal/log
 log-lazy-largest            ./internal/log

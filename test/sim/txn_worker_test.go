@@ -1,0 +1,265 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/txn"
+)
+
+// A producer is who a request of a transaction says it is from.
+type producer struct {
+	name    string // the transactional id
+	id      int64
+	epoch   int16
+	version int16
+}
+
+func (p producer) v2() bool { return p.version == txn.Version2 }
+
+func (p producer) adds(to *partition) txn.AddRequest {
+	return txn.AddRequest{ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version, Partitions: []txn.TopicPartition{to.name}}
+}
+
+// A worker is one process of a consume-transform-produce application (KIP-447). Its partitions change only between
+// transactions, as in a poll loop, while its heartbeats go on beside them.
+type worker struct {
+	w        *pipeline
+	producer producer
+	membership
+	dead      bool
+	wakes     time.Time // it is paused until then
+	sequences map[*partition]int32
+	positions map[int32]int64 // by input partition; absent: to be fetched
+}
+
+// run does something as the process: not when it is dead, and later when it is paused.
+func (k *worker) run(do func()) {
+	switch {
+	case k.dead:
+	case k.wakes.After(k.w.now):
+		k.after(k.wakes.Sub(k.w.now), do)
+	default:
+		do()
+	}
+}
+
+func (k *worker) after(d time.Duration, do func()) { k.w.after(d, func() { k.run(do) }) }
+
+func (k *worker) soon(do func()) { k.after(k.w.between(20*time.Millisecond, 300*time.Millisecond), do) }
+
+// exit ends the process. Another takes its place, unless one has.
+func (k *worker) exit(cause string) {
+	k.w.count("worker: " + cause)
+	k.w.note("that was %s, member %s", k.producer.name, k.memberID)
+	k.dead = true
+	k.w.replace(k)
+}
+
+func retriable(err error) bool {
+	return errors.Is(err, errRetry) || errors.Is(err, txn.ErrConcurrentTransactions)
+}
+
+// insist sends a request of the producer until its outcome is known. With impatient it may give up before.
+func (k *worker) insist(impatient bool, serve func(reply func(error)), then func(error)) {
+	rpc(k.w, route{requestTimeout, k.producer.v2()}, errRetry, serve, func(err error) {
+		k.run(func() {
+			if retriable(err) && !(impatient && k.w.fault(20, "producer gives up waiting")) {
+				k.soon(func() { k.insist(impatient, serve, then) })
+			} else {
+				then(err)
+			}
+		})
+	})
+}
+
+// initProducer asks for an epoch: the first of the process, or the next after one that it has (KIP-360).
+func (k *worker) initProducer() {
+	req := txn.InitRequest{ID: k.producer.name, TimeoutMs: 6000, ProducerID: k.producer.id, ProducerEpoch: k.producer.epoch}
+	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
+		k.w.txns.ask(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.InitProducerID(k.w.now, to, req) })
+	}, func(response shard.Response) {
+		k.soon(func() {
+			switch r := response.(*txn.InitReply); {
+			case r.Err == nil:
+				k.newEpoch(r.ProducerID, r.ProducerEpoch)
+				k.poll()
+			case retriable(r.Err):
+				k.initProducer()
+			default:
+				k.fenced(r.Err)
+			}
+		})
+	})
+}
+
+func (k *worker) newEpoch(id int64, epoch int16) {
+	if k.producer.id >= 0 && id != k.producer.id {
+		k.w.count("transactions: epochs of a producer id used up")
+	}
+	k.producer.id, k.producer.epoch, k.sequences = id, epoch, map[*partition]int32{}
+}
+
+// fenced ends the process for an error that says so. Any other is one that a correct client must never get.
+func (k *worker) fenced(err error) {
+	for _, fatal := range []error{txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState, log.ErrInvalidProducerEpoch} {
+		if errors.Is(err, fatal) {
+			k.exit("producer fenced")
+			return
+		}
+	}
+	k.w.fail("%+v gets %v", k.producer, err)
+}
+
+// poll is one turn of the worker's loop.
+func (k *worker) poll() {
+	if !k.rebalance() {
+		return
+	}
+	t := &transaction{serial: len(k.w.transactions), by: k.producer, ends: map[int32]int64{}}
+	var unknown []int32
+	for _, p := range k.owned {
+		position, ok := k.positions[p]
+		if !ok {
+			unknown = append(unknown, p)
+			continue
+		}
+		for offset := position; offset < min(k.w.inputEnd(), position+8); offset++ {
+			t.items, t.ends[p] = append(t.items, item{p, offset}), offset+1
+		}
+	}
+	switch {
+	case unknown != nil:
+		k.fetchPositions(unknown)
+	case t.items != nil:
+		k.w.transactions = append(k.w.transactions, t)
+		k.transact(t)
+	default:
+		k.soon(k.poll)
+	}
+}
+
+func (k *worker) fetchPositions(partitions []int32) {
+	req := group.FetchRequest{Group: pipelineGroup, Topics: []group.FetchTopic{{Topic: topic, Partitions: partitions}}}
+	acknowledged := k.w.acknowledged
+	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.FetchStable(to, req) }, func(r *group.FetchReply) {
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				if p.Err != nil {
+					k.w.count("offsets: unstable")
+					continue
+				}
+				k.w.checkFetched(p, acknowledged[p.Partition])
+				k.positions[p.Partition] = max(p.Offset, 0)
+			}
+		}
+		k.soon(k.poll)
+	})
+}
+
+// A write is one request of a transaction.
+type write func(reply func(error))
+
+func (k *worker) transact(t *transaction) {
+	w := k.w
+	w.note("%+v begins transaction %d as %s/%d up to %v", t.by, t.serial, k.memberID, k.generation, t.ends)
+	var writes []write
+	to := func(p *partition, one write) {
+		if !t.by.v2() {
+			writes = append(writes, func(reply func(error)) { w.add(t.by.adds(p), reply) })
+		}
+		writes = append(writes, one)
+	}
+	for items := range slices.Chunk(t.items, (len(t.items)+2)/3) {
+		p := w.outputs[w.rng.IntN(len(w.outputs))]
+		b := record.NewBuilder(record.BuilderOptions{Transactional: true, Producer: &record.Producer{ID: t.by.id, Epoch: t.by.epoch, BaseSequence: k.sequences[p]}})
+		for _, it := range items {
+			if err := b.Append(w.now.UnixMilli(), nil, outputOf(t.serial, it), nil); err != nil {
+				panic(err)
+			}
+		}
+		k.sequences[p] += int32(len(items))
+		batch := b.Bytes()
+		to(p, func(reply func(error)) { w.produce(p, t.by, batch, reply) })
+	}
+	req := &kmsg.TxnOffsetCommitRequest{
+		Version: 5, Group: pipelineGroup, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, MemberID: k.memberID, InstanceID: k.instanceID, Generation: k.generation,
+		Topics: []kmsg.TxnOffsetCommitRequestTopic{{Topic: topic, TopicID: inputID}},
+	}
+	for _, p := range k.owned {
+		if end, ok := t.ends[p]; ok {
+			req.Topics[0].Partitions = append(req.Topics[0].Partitions, kmsg.TxnOffsetCommitRequestTopicPartition{Partition: p, Offset: end, LeaderEpoch: epochAt(end)})
+		}
+	}
+	to(w.groups.partition, func(reply func(error)) { w.commitOffsets(t.by, req, reply) })
+	k.write(t, writes)
+}
+
+func (k *worker) write(t *transaction, writes []write) {
+	if len(writes) == 0 {
+		if k.w.chance(10) {
+			k.end(t, "aborted by choice")
+		} else {
+			k.end(t, committed)
+		}
+		return
+	}
+	k.insist(t.by.v2(), writes[0], func(err error) {
+		switch {
+		case err == nil:
+			k.write(t, writes[1:])
+		case errors.Is(err, group.ErrIllegalGeneration), errors.Is(err, group.ErrUnknownMemberID), errors.Is(err, group.ErrFencedInstanceID):
+			k.end(t, "aborted, the group refused its offsets")
+		case !retriable(err) && !errors.Is(err, log.ErrInvalidTxnState) && !errors.Is(err, txn.ErrTransactionAbortable):
+			k.fenced(err)
+		case t.by.v2():
+			k.end(t, "aborted with a write under way")
+		default:
+			k.initProducer() // its sequences have a gap
+		}
+	})
+}
+
+const committed = "committed"
+
+func (k *worker) end(t *transaction, how string) {
+	t.commits = how == committed
+	req := txn.EndRequest{ID: t.by.name, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, Commit: t.commits, Version: t.by.version}
+	var next *txn.EndReply
+	k.insist(false, func(reply func(error)) {
+		k.w.txns.ask(func(response shard.Response) {
+			r := response.(*txn.EndReply)
+			if r.Err == nil {
+				next = r
+			}
+			reply(r.Err)
+		}, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.EndTxn(k.w.now, to, req) })
+	}, func(err error) {
+		if err != nil {
+			k.fenced(err)
+			return
+		}
+		k.w.count(fmt.Sprintf("transactions: version %d %s", t.by.version, how))
+		if t.acknowledged = true; t.commits {
+			for p, end := range t.ends {
+				k.positions[p], k.w.acknowledged[p] = end, max(k.w.acknowledged[p], end)
+			}
+		}
+		if t.by.v2() {
+			k.newEpoch(next.ProducerID, next.ProducerEpoch)
+		}
+		if k.w.fault(2, "producer asks for a new epoch") {
+			k.initProducer()
+		} else {
+			k.soon(k.poll)
+		}
+	})
+}
