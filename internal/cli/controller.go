@@ -165,7 +165,7 @@ func (n *node) startQuorum(ctx context.Context) error {
 		return err
 	}
 	host, err := quorum.Open(quorum.Options{
-		FS: n.fs, Dir: n.plan.MetadataDir, Identity: n.identity(),
+		FS: n.fs, Now: n.seams.Now, Dir: n.plan.MetadataDir, Identity: n.identity(),
 		Controller: controller.Options{NodeID: n.id, ClusterID: n.plan.ClusterID, Static: n.config, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
 		Config: quorum.Config{
 			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")), SegmentMs: n.config.Long("metadata.log.segment.ms"),

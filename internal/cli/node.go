@@ -327,7 +327,7 @@ func (n *node) startBroker() error {
 		InitialDelay:                    n.config.Duration("log.initial.task.delay.ms"),
 		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
 		DirectoryFailed:                 n.directoryFailed,
-		Leader:                          n.leader, Follow: n.seams.Follow,
+		Leader:                          n.leader, Follow: n.seams.Follow, Now: n.seams.Now,
 		Fetchers: n.config.Int("num.replica.fetchers"), FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
 		RackAware: rackAware(n.config.String("replica.selector.class")),
 		AlterPartition: func(topic metadata.UUID, change replica.AlterPartition, done func(replica.AlterOutcome, replica.LeaderAndISR)) {
@@ -360,7 +360,7 @@ func (n *node) startBroker() error {
 			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
 			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config),
 		},
-		CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
+		Now: n.seams.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
 	})
 	n.onUnwind(n.groups.Close)
 	previous := n.cleanBrokerEpoch()
@@ -390,6 +390,7 @@ func (n *node) startTransactions() {
 	})
 	n.onUnwind(n.txnChannel.Close)
 	n.txns = coordinator.NewTransactions(coordinator.TransactionOptions{
+		Now: n.seams.Now,
 		Config: txn.Config{
 			MaxTimeout: n.config.Duration("transaction.max.timeout.ms"), IDExpiration: n.config.Duration("transactional.id.expiration.ms"),
 			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),

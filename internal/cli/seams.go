@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"time"
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/metadata"
@@ -18,7 +19,8 @@ import (
 type Seams struct {
 	FS     vfs.FS
 	Listen func(network, address string) (net.Listener, error)
-	Dial   wire.DialFunc // to controllers and to other brokers
+	Dial   wire.DialFunc    // to controllers and to other brokers
+	Now    func() time.Time // the clock of replicas, coordinators and the controller; nil: time.Now
 	// Leader may stand between a follower and the broker with that id, from which it copies.
 	Leader func(id int32, l replica.Leader) replica.Leader
 	// Follow hears what followers make of their leaders' answers; see replica.Options.

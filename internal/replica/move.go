@@ -271,7 +271,7 @@ func (mv *move) query(copied *log.Log) (q FollowQuery, pos Positions, epochs epo
 	defer v.Release()
 	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
 	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, NoEpoch
-	if latest, known := v.Epochs.Latest(); known {
+	if latest, known := v.Epochs.Latest(); known && !mutantSwapUnchecked {
 		q.LastFetchedEpoch = latest.Epoch
 	}
 	return q, positionsOf(v), v.Epochs
@@ -460,7 +460,7 @@ var errPromote = errors.New("the copy did not take the log's place")
 
 // agree says whether a copy's epochs are those of the log from start to end, save reigns without records.
 func agree(copied, log epoch.Cache, start, end int64) bool {
-	if start == end {
+	if start == end || mutantSwapUnchecked {
 		return true
 	}
 	entries := log.Entries()

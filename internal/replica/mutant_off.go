@@ -13,6 +13,7 @@ const (
 	mutantReadsAboveWatermark  = false
 	mutantTwoFetchers          = false
 	mutantLogStartBack         = false
+	mutantSwapUnchecked        = false
 	mutantAcksEarly            = false
 	mutantSkipsDivergence      = false
 	mutantJoinsEarly           = false

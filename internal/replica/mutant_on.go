@@ -14,6 +14,7 @@ var (
 	mutantReadsAboveWatermark  = os.Getenv("STELE_MUTANT") == "replica-reads-above-watermark"
 	mutantTwoFetchers          = os.Getenv("STELE_MUTANT") == "replica-two-fetchers"
 	mutantLogStartBack         = os.Getenv("STELE_MUTANT") == "log-start-back"
+	mutantSwapUnchecked        = os.Getenv("STELE_MUTANT") == "replica-swap-unchecked"
 	mutantAcksEarly            = os.Getenv("STELE_MUTANT") == "replica-acks-early"
 	mutantSkipsDivergence      = os.Getenv("STELE_MUTANT") == "replica-skips-divergence"
 	mutantJoinsEarly           = os.Getenv("STELE_MUTANT") == "replica-joins-early"

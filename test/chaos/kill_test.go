@@ -43,7 +43,7 @@ func hitsOf(point string) int {
 const (
 	killCount    = 20
 	killsAtPoint = 8
-	fastRestart  = 5 * time.Second
+	fastRestart  = time.Second
 )
 
 // TestKillLoop: kill -9 in the middle of 8 producers (4 idempotent) and 4 consumer groups, 20 times in a row with

@@ -44,6 +44,7 @@ replica-fenced-accepted         ./test/sim/cluster
 replica-stale-broker-epoch      ./test/sim/cluster
 replica-reads-above-watermark   ./test/sim/cluster
 log-reuses-offset               ./test/sim/cluster
+replica-swap-unchecked          ./test/sim/cluster
 replica-two-fetchers            ./test/sim/cluster
 log-start-back                  ./test/sim/cluster
 replica-acks-early              ./test/sim/cluster

@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,9 +17,9 @@ type admin struct {
 
 func (a *admin) run(ctx context.Context) {
 	defer a.close()
-	for a.rest(ctx, 5*time.Second) {
+	for a.rest(ctx, 3*time.Second) {
 		k := a.w.kinds[a.rng.IntN(len(a.w.kinds))]
-		switch n := a.rng.IntN(20); {
+		switch n := a.rng.IntN(32); {
 		case n < 6:
 			a.reassign(ctx, k)
 		case n < 10:
@@ -32,8 +34,97 @@ func (a *admin) run(ctx context.Context) {
 			a.deleteAndTurn(ctx)
 		case n < 19:
 			a.recreate(ctx)
+		case n < 24:
+			a.moveToDirectory(ctx, a.anyNode(), k, int32(a.rng.IntN(k.partitions)))
+		case n < 26:
+			a.moveOnLonelyLeader(ctx)
+		case n < 29:
+			a.reconfigure(ctx)
 		default:
+			a.giveUpWipedLeaders(ctx)
 		}
+	}
+}
+
+// moveToDirectory has a broker move a replica to its other log directory, or now and then take that back.
+func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, partition int32) {
+	dir := "/d1"
+	if a.w.hosts[node-1].has(fmt.Sprintf("/d1/%s-%d", k.name, partition)) == (a.rng.IntN(5) > 0) {
+		dir = "/d2"
+	}
+	req := kmsg.NewPtrAlterReplicaLogDirsRequest()
+	req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: k.name, Partitions: []int32{partition}}}}}
+	a.w.lines.say("node %d is to move %s-%d to %s", node, k.name, partition, dir)
+	_, _ = a.ask(ctx, node, 4*time.Second, req)
+}
+
+// moveOnLonelyLeader begins a slow move on a leader that only clients reach: the copy gets records which are cut from the
+// replica, and replaced by others, between two of its fetches.
+func (a *admin) moveOnLonelyLeader(ctx context.Context) {
+	k := a.w.kinds[1]
+	a.set(ctx, "", moveRate, "25")
+	defer a.set(ctx, "", moveRate, "1000000")
+	a.deleteFrom(ctx, k, 0)
+	_, leader := a.w.replicasOf(k.name, 0)
+	if leader < 1 {
+		return
+	}
+	a.w.lines.say("node %d is cut off from the other nodes", leader)
+	for _, other := range a.w.hosts {
+		if other.id != int(leader) {
+			a.w.after(12*time.Second, a.w.net.block(int(leader), other.id))
+		}
+	}
+	a.moveToDirectory(ctx, int(leader), k, 0)
+	a.rest(ctx, 6*time.Second)
+}
+
+const moveRate = "replica.alter.log.dirs.io.max.bytes.per.second"
+
+// reconfigure changes a setting that replication depends on.
+func (a *admin) reconfigure(ctx context.Context) {
+	settings := []struct {
+		topic, name string
+		values      []string
+	}{
+		{"orders", "min.insync.replicas", []string{"1", "2", "2"}},
+		{"events", "min.insync.replicas", []string{"1", "1", "2"}},
+		{"events", "unclean.leader.election.enable", []string{"true", "true", "false"}},
+		{"", moveRate, []string{"5000", "1000000"}},
+	}
+	s := settings[a.rng.IntN(len(settings))]
+	a.set(ctx, s.topic, s.name, s.values[a.rng.IntN(len(s.values))])
+}
+
+// set changes a setting of a topic, or with "" of all brokers.
+func (a *admin) set(ctx context.Context, topic, name, value string) {
+	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic,
+		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: name, Value: &value}}}
+	if topic == "" {
+		resource.ResourceType = kmsg.ConfigResourceTypeBroker
+	}
+	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	req.Resources = append(req.Resources, resource)
+	a.w.lines.say("%s %s is to be %s", topic, name, value)
+	_, _ = a.ask(ctx, a.anyNode(), 4*time.Second, req)
+}
+
+// giveUpWipedLeaders asks for unclean elections where the replica that a partition waits for has lost its disk: that is
+// an operator's decision, and nothing else brings such a partition back.
+func (a *admin) giveUpWipedLeaders(ctx context.Context) {
+	req := kmsg.NewPtrElectLeadersRequest()
+	req.ElectionType, req.TimeoutMillis = 1, 3000
+	a.w.mu.Lock()
+	for _, t := range a.w.decided.names {
+		for _, p := range t.partitions {
+			if p.leader < 0 && len(p.elr) == 0 && slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool { return a.w.decided.directoryGone(p, id) && !a.w.hosts[id-1].lost(true).IsZero() }) {
+				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
+			}
+		}
+	}
+	a.w.mu.Unlock()
+	if len(req.Topics) > 0 {
+		_, _ = a.ask(ctx, a.anyNode(), 4*time.Second, req)
 	}
 }
 

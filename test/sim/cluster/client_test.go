@@ -197,6 +197,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		raw = buildBatch(ids, -1, -1, -1, time.Now().UnixMilli())
 	}
 	var first metadata.UUID
+	var op call
 	for try := 0; try < 1 || p.idempotent; try++ {
 		if try > 0 && !p.rest(ctx, 200*time.Millisecond) {
 			break
@@ -206,7 +207,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 			continue
 		}
 		if first == (metadata.UUID{}) {
-			first = t.id
+			first, op = t.id, p.w.begin(t.id, partition)
 		} else if first != t.id {
 			p.id = -1 // another topic of the same name: whatever was written is gone
 			p.w.abandon(ids)
@@ -235,8 +236,9 @@ func (p *producer) produce(ctx context.Context, partition int) {
 			p.next[partition] += int32(len(ids))
 			p.acked++
 			p.w.acked.Add(1)
-			if one.BaseOffset >= 0 {
-				p.w.acknowledged(to.leader, t.id, int32(partition), one.BaseOffset, ids, p.acks == -1)
+			if one.BaseOffset >= 0 && p.acks == -1 {
+				op.produced(to.epoch, one.BaseOffset)
+				p.w.acknowledged(to.leader, t.id, int32(partition), one.BaseOffset, ids)
 			}
 			return
 		case errors.Is(err, kerr.DuplicateSequenceNumber):
@@ -306,7 +308,14 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	}
 	at := &c.positions[partition]
 	if !at.set {
-		c.reset(ctx, t, from, partition, -2)
+		c.reset(ctx, from, partition)
+		return
+	}
+	if !c.kind.volatile && c.rng.IntN(6) == 0 { // ListOffsets goes by name, which may be another topic's by now
+		op := c.w.begin(t.id, partition)
+		if latest, ok := c.listOffset(ctx, from, partition, -1); ok {
+			op.listed(from.epoch, latest)
+		}
 		return
 	}
 	req := kmsg.NewPtrFetchRequest()
@@ -316,6 +325,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	rt := kmsg.NewFetchRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = c.kind.name, t.id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
+	op := c.w.begin(t.id, partition)
 	resp, err := c.ask(ctx, from.leader, 4*time.Second, req)
 	if err != nil {
 		c.stale = true
@@ -329,7 +339,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	one := &r.Topics[0].Partitions[0]
 	switch err := kerr.ErrorForCode(one.ErrorCode); {
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		c.reset(ctx, t, from, partition, -2)
+		c.reset(ctx, from, partition)
 		return
 	case err != nil:
 		c.stale = true
@@ -341,6 +351,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		at.offset, at.epoch = min(at.offset, one.DivergingEpoch.EndOffset), -1 // what stands before it now is not known
 		return
 	}
+	op.fetched(from.epoch, one.HighWatermark)
 	isr := c.w.inSync(from.leader, t.id, int32(partition))
 	err = readBatches(one.RecordBatches, true, func(b *readBatch) error {
 		for _, rec := range b.records {
@@ -371,8 +382,14 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	}
 }
 
-// reset takes the position that ListOffsets answers.
-func (c *consumer) reset(ctx context.Context, t *knownTopic, from knownPartition, partition int, timestamp int64) {
+// reset goes to the log start.
+func (c *consumer) reset(ctx context.Context, from knownPartition, partition int) {
+	if earliest, ok := c.listOffset(ctx, from, partition, -2); ok {
+		c.positions[partition] = position{offset: earliest, epoch: -1, set: true}
+	}
+}
+
+func (c *consumer) listOffset(ctx context.Context, from knownPartition, partition int, timestamp int64) (offset int64, ok bool) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	rp := kmsg.NewListOffsetsRequestTopicPartition()
@@ -383,12 +400,12 @@ func (c *consumer) reset(ctx context.Context, t *knownTopic, from knownPartition
 	resp, err := c.ask(ctx, from.leader, 4*time.Second, req)
 	if err != nil {
 		c.stale = true
-		return
+		return 0, false
 	}
 	r := resp.(*kmsg.ListOffsetsResponse)
 	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 || r.Topics[0].Partitions[0].ErrorCode != 0 {
 		c.stale = true
-		return
+		return 0, false
 	}
-	c.positions[partition] = position{offset: r.Topics[0].Partitions[0].Offset, epoch: -1, set: true}
+	return r.Topics[0].Partitions[0].Offset, true
 }

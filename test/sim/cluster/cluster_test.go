@@ -58,4 +58,7 @@ func TestClusterSim(t *testing.T) {
 		})
 	}
 	t.Logf("%d seeds: %+v\n%s", n, total, seen)
+	if rare := seen.below(20); n >= 100 && len(rare) > 0 && !t.Failed() {
+		t.Errorf("seen fewer than 20 times: %q", rare)
+	}
 }

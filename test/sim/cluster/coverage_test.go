@@ -23,8 +23,11 @@ var rows = []string{
 	"follow: corrupt records (2 87, CRC), backed off",
 	"follow: failure here (56, out of order), stopped as failed",
 	"follow: records of a later epoch than the request's left out (KAFKA-18723)",
+	"cut: no end offset, to the high watermark",
+	"cut: no epoch, to the leader's end",
 	"cut: the leader's epoch is ours, least of both ends",
 	"cut: the leader's epoch is not ours, asked again",
+	"cut: the leader's epoch is beyond ours, to its end",
 	"cut: nothing but an empty reign",
 	"range: the leader begins later, started over",
 	"elect: a member leaves, ISR at or above min",
@@ -37,6 +40,12 @@ var rows = []string{
 	"elect: the last known leader, recovering",
 	"elect: unclean by configuration",
 	"elect: another in-sync replica",
+	"move: a copy takes the place of its replica",
+	"fault: a clock jumps",
+	"fault: a broker comes back with an empty disk",
+	"fault: a setting of a topic is changed",
+	"order: a produce lands behind what was complete before it",
+	"order: a fetch or a listing sees what was complete before it",
 }
 
 type coverage struct{ counts []atomic.Int64 }
@@ -55,9 +64,15 @@ func (c *coverage) hit(row string) {
 func (c *coverage) followed(e replica.FollowEvent) {
 	if e.Cut != nil {
 		switch {
-		case e.Cut.Finished && e.Cut.Epoch >= 0:
+		case e.Leader.Offset == replica.NoOffset:
+			c.hit("cut: no end offset, to the high watermark")
+		case e.Leader.Epoch == replica.NoEpoch:
+			c.hit("cut: no epoch, to the leader's end")
+		case e.Cut.Epoch == replica.NoEpoch:
+			c.hit("cut: the leader's epoch is beyond ours, to its end")
+		case e.Cut.Finished:
 			c.hit("cut: the leader's epoch is ours, least of both ends")
-		case !e.Cut.Finished:
+		default:
 			c.hit("cut: the leader's epoch is not ours, asked again")
 		}
 		if e.Cut.To == e.Partition.Positions().End {
@@ -94,11 +109,11 @@ func (c *coverage) followed(e replica.FollowEvent) {
 }
 
 // decided is told of each change of a partition by the controllers.
-func (c *coverage) decided(was, is *partitionState, leaderSet bool, _ map[int32]*brokerState) {
+func (c *coverage) decided(was, is *partitionState, leaderSet bool) {
 	if is.topic.kind == nil {
 		return
 	}
-	minimum := min(is.topic.kind.minISR, len(is.replicas))
+	minimum := min(is.topic.minISR, len(is.replicas))
 	left := len(is.isr) < len(was.isr)
 	switch {
 	case left && len(is.isr) == 0 && is.leader == -1 && len(is.lastKnown) > 0:
@@ -129,6 +144,16 @@ func (c *coverage) decided(was, is *partitionState, leaderSet bool, _ map[int32]
 	default:
 		c.hit("elect: unclean by configuration")
 	}
+}
+
+// below lists the rows that were seen fewer than n times.
+func (c *coverage) below(n int64) (rare []string) {
+	for i, row := range rows {
+		if c.counts[i].Load() < n {
+			rare = append(rare, row)
+		}
+	}
+	return rare
 }
 
 func (c *coverage) String() string {

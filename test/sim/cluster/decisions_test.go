@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -22,12 +23,14 @@ type decisions struct {
 type brokerState struct {
 	epoch  int64
 	fenced bool
+	dirs   []metadata.UUID
 }
 
 type topicState struct {
 	id         metadata.UUID
 	name       string
 	kind       *topicKind
+	minISR     int
 	deleted    bool
 	partitions map[int32]*partitionState
 }
@@ -44,6 +47,8 @@ type partitionState struct {
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
 	evidence  []evidence
+	frontier  *evidence       // the promise that reaches furthest
+	dirs      []metadata.UUID // of the replicas
 }
 
 func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.name, p.id) }
@@ -124,7 +129,7 @@ func readBatchesUpTo(raw []byte, end int64, each func(*readBatch, int) error) er
 func (d *decisions) take(offset int64, rec metadata.Record) error {
 	switch r := rec.(type) {
 	case *metadata.RegisterBrokerRecord:
-		d.alive[r.BrokerID] = &brokerState{epoch: r.BrokerEpoch, fenced: r.Fenced}
+		d.alive[r.BrokerID] = &brokerState{epoch: r.BrokerEpoch, fenced: r.Fenced, dirs: r.LogDirs}
 	case *metadata.UnregisterBrokerRecord:
 		delete(d.alive, r.BrokerID)
 	case *metadata.BrokerRegistrationChangeRecord:
@@ -140,6 +145,14 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 		}
 		t := &topicState{id: r.TopicID, name: r.Name, kind: d.w.kindOf(r.Name), partitions: map[int32]*partitionState{}}
 		d.topics[r.TopicID], d.names[r.Name] = t, t
+	case *metadata.ConfigRecord:
+		t := d.names[r.ResourceName]
+		if t != nil && r.Name == "min.insync.replicas" {
+			t.minISR, _ = strconv.Atoi(*r.Value)
+		}
+		if t != nil && len(t.partitions) > 0 {
+			d.w.coverage.hit("fault: a setting of a topic is changed")
+		}
 	case *metadata.RemoveTopicRecord:
 		if t := d.topics[r.TopicID]; t != nil {
 			t.deleted = true
@@ -155,7 +168,7 @@ func (d *decisions) take(offset int64, rec metadata.Record) error {
 			t.partitions[r.PartitionID] = p
 		}
 		p.replicas, p.isr, p.elr, p.lastKnown = r.Replicas, r.ISR, r.EligibleLeaderReplicas, r.LastKnownELR
-		p.adding, p.removing = r.AddingReplicas, r.RemovingReplicas
+		p.adding, p.removing, p.dirs = r.AddingReplicas, r.RemovingReplicas, r.Directories
 		return d.led(p, r.Leader, r.LeaderEpoch, r.LeaderRecoveryState == 1)
 	case *metadata.PartitionChangeRecord:
 		t := d.topics[r.TopicID]
@@ -192,6 +205,9 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 	}
 	if r.Replicas != nil {
 		p.replicas = r.Replicas
+	}
+	if r.Directories != nil {
+		p.dirs = r.Directories
 	}
 	if r.AddingReplicas != nil {
 		p.adding = r.AddingReplicas
@@ -230,13 +246,19 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		}
 	}
 	p.recovering = recovering
-	d.w.coverage.decided(&was, p, r.Leader != -2, d.alive)
+	d.w.coverage.decided(&was, p, r.Leader != -2)
 	for _, id := range p.elr {
 		if slices.Contains(p.isr, id) {
 			return fmt.Errorf("%s: broker %d is in the ISR %v and in the ELR %v", p, id, p.isr, p.elr)
 		}
 	}
 	return nil
+}
+
+// directoryGone says whether a broker has registered without the directory that its replica of p was in.
+func (d *decisions) directoryGone(p *partitionState, broker int32) bool {
+	i := slices.Index(p.replicas, broker)
+	return i >= 0 && !slices.Contains(d.alive[broker].dirs, p.dirs[i])
 }
 
 // uncleanBetween says whether an unclean election lies above epoch from, up to epoch to.

@@ -53,6 +53,16 @@ func (w *world) disturb() {
 		w.lines.say("fetchers of node %d read bad answers", h.id)
 		l.rotten.Store(int32(30 + w.rng.IntN(300)))
 		w.after(w.upTo(20*time.Second), func() { l.rotten.Store(0) })
+	case n < 93:
+		if l == nil {
+			return
+		}
+		by := w.upTo(15*time.Second) - 4*time.Second
+		w.lines.say("the clock of node %d jumps by %s", h.id, by)
+		w.coverage.hit("fault: a clock jumps")
+		l.skew.Add(int64(by))
+	case n < 94:
+		w.replaceDisks(h, l)
 	default:
 		// nothing: time to recover
 	}
@@ -96,6 +106,21 @@ func (w *world) crash(h *host, l *life) {
 			w.crashes++
 		}
 	}
+}
+
+// replaceDisks kills a broker, which comes back with one empty log directory or two; where it is no voter, as a new machine.
+func (w *world) replaceDisks(h *host, l *life) {
+	if w.downNow() > 0 || !h.crash(l, vfs.LoseNothing, true, w.upTo(10*time.Second)) {
+		return
+	}
+	dirs := []string{"/d1", "/d2", "/meta"}
+	if h.id <= w.controllers {
+		dirs = dirs[w.rng.IntN(2):2]
+	}
+	w.lines.say("node %d gets empty disks for %v", h.id, dirs)
+	w.coverage.hit("fault: a broker comes back with an empty disk")
+	w.crashes++
+	h.wipe(dirs...)
 }
 
 // split blocks ways from or to a host.

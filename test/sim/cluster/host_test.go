@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -30,6 +31,7 @@ type host struct {
 	lives int
 	down  bool      // on purpose: somebody will start it again
 	loss  time.Time // when what was not synced was lost last
+	wiped time.Time // when a disk was replaced last
 }
 
 // life is one process, from its start to its end.
@@ -52,6 +54,7 @@ type life struct {
 
 	broken   atomic.Pointer[brokenDisk]
 	lagging  atomic.Int64 // nanoseconds that its fetchers hold each answer back: a slow disk of a follower
+	skew     atomic.Int64 // nanoseconds by which its clock has jumped
 	failures atomic.Int64 // writes that were failed
 	rotten   atomic.Int32 // in how many of a thousand answers to its fetchers something is wrong
 }
@@ -138,6 +141,7 @@ func (l *life) run(c *config.Broker) {
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
 	n, err := cli.StartNode(l.ctx, c, logger, cli.Seams{
 		FS: l.fault, Listen: l.net.listen, Dial: l.net.dial, Leader: l.leader, Follow: l.followed,
+		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
 	})
 	if err == nil {
 		l.node.Store(n)
@@ -208,9 +212,33 @@ func (h *host) stop(pause time.Duration) {
 	h.w.after(pause, h.start)
 }
 
-func (h *host) lost() time.Time {
+// has says whether a file or directory is on the machine's disks.
+func (h *host) has(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	_, err := h.disks.Stat(name)
+	return err == nil
+}
+
+// wipe replaces disks of a machine that is down with empty ones.
+func (h *host) wipe(dirs ...string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, dir := range dirs {
+		if err := errors.Join(h.disks.RemoveAll(dir), h.disks.MkdirAll(dir, 0o755), h.disks.SyncDir("/")); err != nil {
+			panic(err)
+		}
+	}
+	h.loss, h.wiped = time.Now(), time.Now()
+}
+
+// lost is when the machine lost records last; flushed: also those that were synced.
+func (h *host) lost(flushed bool) time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if flushed {
+		return h.wiped
+	}
 	return h.loss
 }
 
@@ -272,6 +300,11 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 		}
 		timer.Stop()
 	}
+	for i := range answers {
+		if answers[i].Diverging && b.rng.IntN(4) == 0 {
+			b.blur(&answers[i])
+		}
+	}
 	if rotten := int(b.l.rotten.Load()); rotten > 0 {
 		for i := range answers {
 			if b.rng.IntN(1000) < rotten {
@@ -280,6 +313,25 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 		}
 	}
 	return answers, err
+}
+
+// blur takes from a diverging answer what a leader without epochs could not say, or names an epoch that the follower has
+// never heard of. No Stele node answers so. It never makes the follower cut more than the true answer would.
+func (b *badLeader) blur(a *replica.Followed) {
+	switch b.rng.IntN(3) {
+	case 0:
+		a.DivergingEpoch.Epoch = replica.NoEpoch
+	case 1:
+		a.DivergingEpoch.Epoch = math.MaxInt32
+	case 2:
+		n := b.l.node.Load()
+		if n == nil {
+			return
+		}
+		if p, err := n.Replicas().PartitionByID(a.TopicID, a.Partition); err == nil && p.Positions().HighWatermark >= a.DivergingEpoch.Offset {
+			a.DivergingEpoch = replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+		}
+	}
 }
 
 // spoil makes something wrong with an answer that a follower must bear without harm.

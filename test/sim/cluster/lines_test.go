@@ -6,11 +6,15 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // lines keeps the last log lines of all nodes, to be shown with a failure.
 type lines struct {
+	coverage *coverage
+	swapped  atomic.Bool // a copy has taken a log's place since that was asked last
+
 	mu    sync.Mutex
 	began time.Time
 	ring  []line
@@ -27,7 +31,7 @@ type line struct {
 
 const keptLines = 30000
 
-func newLines() *lines { return &lines{began: time.Now()} }
+func newLines(c *coverage) *lines { return &lines{began: time.Now(), coverage: c} }
 
 func (l *lines) add(one line) {
 	l.mu.Lock()
@@ -61,6 +65,10 @@ func (h *lineHandler) Enabled(_ context.Context, level slog.Level) bool {
 }
 
 func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == "replica has moved to another log directory" {
+		h.l.swapped.Store(true)
+		h.l.coverage.hit("move: a copy takes the place of its replica")
+	}
 	h.l.add(line{who: h.who, record: r, attrs: h.attrs})
 	return nil
 }

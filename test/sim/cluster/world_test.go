@@ -56,7 +56,7 @@ type topicKind struct {
 
 func newWorld(seed uint64, c *coverage) *world {
 	w := &world{
-		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: newNetwork(seed), lines: newLines(), coverage: c,
+		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: newNetwork(seed), lines: newLines(c), coverage: c,
 		quiet: make(chan struct{}), ordered: map[uint64]bool{}, abandoned: map[uint64]bool{},
 		kinds: []*topicKind{
 			{name: "orders", partitions: 2, replicas: 3, minISR: 2},
@@ -131,14 +131,12 @@ func (w *world) promise(topic metadata.UUID, partition int32, all ...evidence) {
 	defer w.mu.Unlock()
 	if p := w.partition(topic, partition); p != nil {
 		p.evidence = append(p.evidence, all...)
+		p.advance(all[len(all)-1])
 	}
 }
 
-// acknowledged takes an acknowledgement: with acks=all each record is a promise from now on.
-func (w *world) acknowledged(node int, topic metadata.UUID, partition int32, base int64, ids []uint64, all bool) {
-	if !all {
-		return
-	}
+// acknowledged takes an acknowledgement of acks=all: each record is a promise from now on.
+func (w *world) acknowledged(node int, topic metadata.UUID, partition int32, base int64, ids []uint64) {
 	found := w.written(node, topic, partition, base, ids)
 	if len(found) == len(ids) {
 		w.promise(topic, partition, found...)
@@ -221,18 +219,16 @@ func (w *world) inSync(node int, topic metadata.UUID, partition int32) []int32 {
 // allLost says whether every replica that was in sync has lost what was not synced since. Where no eligible leaders are
 // kept, the last one in sync leads again with what it has: then it is enough that one who has led since had lost it.
 func (w *world) allLost(p *partitionState, v *evidence) bool {
-	if p.topic.kind != nil && p.topic.kind.flush {
-		return false
-	}
+	flushed := p.topic.kind != nil && p.topic.kind.flush
 	if !w.eligible {
 		for epoch, leader := range p.leaders {
-			if epoch > v.low && leader > 0 && w.hosts[leader-1].lost().After(v.at) {
+			if epoch > v.low && leader > 0 && w.hosts[leader-1].lost(flushed).After(v.at) {
 				return true
 			}
 		}
 	}
 	for _, id := range v.isr {
-		if !w.hosts[id-1].lost().After(v.at) {
+		if !w.hosts[id-1].lost(flushed).After(v.at) {
 			return false
 		}
 	}
@@ -316,7 +312,7 @@ func (w *world) run() {
 	for time.Now().Before(end) && w.failure() == nil {
 		time.Sleep(time.Duration(200+w.rng.IntN(2500)) * time.Millisecond)
 		w.disturb()
-		w.look(w.rng.IntN(40) == 0)
+		w.look(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
 	}
 	if w.failure() != nil {
 		return
@@ -462,6 +458,8 @@ func (w *world) heal() {
 
 // converge waits until all replicas are whole, and checks that they are the same.
 func (w *world) converge() {
+	operator := &admin{client: w.newClient("operator", 51)}
+	defer operator.close()
 	why := ""
 	for began := time.Now(); time.Since(began) < healTime; {
 		time.Sleep(2 * time.Second)
@@ -474,6 +472,7 @@ func (w *world) converge() {
 			w.census()
 			return
 		}
+		operator.giveUpWipedLeaders(context.Background())
 	}
 	w.fail(fmt.Errorf("not whole %s after all faults were over: %s", healTime, why))
 }
