@@ -133,16 +133,9 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 			return res
 		}
 		res.Release()
-		if held := m.heldFor(res); held > 0 {
-			// What there is may not be given yet, and would wake this fetch again and again.
-			if held = min(held, until(m.now(), deadline)); !pauseFor(ctx, held) {
-				return res
-			}
-			expired = !m.now().Before(deadline)
-			continue
-		}
 		select {
 		case <-woken:
+		case <-m.whenUnheld(res, watches):
 		case <-timer.C:
 			expired = true
 		case <-ctx.Done():
@@ -151,24 +144,21 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	}
 }
 
-// heldFor is how long a fetch of a follower has to wait because of the leader's rate, zero when that holds nothing back.
-func (m *Manager) heldFor(res *FetchResult) time.Duration {
-	if !slices.ContainsFunc(res.Partitions, func(f FetchedPartition) bool { return f.held }) {
-		return 0
+// whenUnheld tells when the leader's rate lets pass what it holds back of a follower's fetch; nil if it holds nothing. Those
+// partitions are not watched any more, since their records would wake the fetch again and again. The others are: producers
+// wait for them.
+func (m *Manager) whenUnheld(res *FetchResult, watches []watch) <-chan time.Time {
+	held := false
+	for i := range res.Partitions {
+		if res.Partitions[i].held {
+			watches[i].remove()
+			held = true
+		}
 	}
-	return max(time.Millisecond, m.leaderRate.pause(m.now()))
-}
-
-// pauseFor waits; it is false when ctx has ended.
-func pauseFor(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
+	if !held {
+		return nil
 	}
+	return time.After(max(time.Millisecond, m.leaderRate.pause(m.now())))
 }
 
 // watchFetch registers woken with every partition of req that is here.

@@ -165,3 +165,28 @@ func TestDebtOfAThrottleIsBounded(t *testing.T) {
 		t.Errorf("the pause is %v after 5 s, and %v after 12 s", soon, later)
 	}
 }
+
+// A partition that the leader's rate holds back delays no other in the same fetch: acks=all to those is answered at once.
+func TestThrottledPartitionHoldsUpNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := throttledPair(t, Rates{Leader: 0, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false)
+		for _, n := range []*node{p.l, p.f} {
+			n.create("t", 1, 1, 2)
+			n.setISR("t", 1)
+			n.create("other", 1, 1, 2)
+			if n == p.l {
+				n.produceAcks("t", 1, sizedBatch(5000))
+			}
+		}
+		for range 5 {
+			settle(730 * time.Millisecond)
+			began := time.Now()
+			if r := p.l.produce("other", sizedBatch(10)); r.Err != nil || time.Since(began) > 0 {
+				t.Fatalf("acknowledged after %v: %v", time.Since(began), r.Err)
+			}
+		}
+		if end := p.f.partition("t").Positions().End; end != 0 {
+			t.Errorf("the throttled replica has come to %d", end)
+		}
+	})
+}
