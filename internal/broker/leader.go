@@ -44,6 +44,7 @@ type leaderEndpoint struct {
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
 	told    map[followedKey]replica.FollowQuery
+	room    []byte // holds the records of the last fetch, and then those of the next
 }
 
 type followedKey struct {
@@ -97,13 +98,13 @@ func (l *leaderEndpoint) beginAnew() { l.epoch, l.told = 0, nil }
 // forgetSession is beginAnew where the leader has no session of ours.
 func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.told = 0, 0, nil }
 
-func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
+func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, room *[]byte) (kmsg.Response, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
 	limited, cancel := context.WithTimeout(ctx, wait+l.o.SocketTimeout)
 	defer cancel()
-	resp, err := l.conn.Request(limited, req)
+	resp, err := l.conn.RequestInto(limited, req, room)
 	if err != nil {
 		l.Close() // an answer that is not waited for would hold up the next
 		return nil, err
@@ -116,11 +117,15 @@ func (l *leaderEndpoint) Fetch(ctx context.Context, asked []replica.FollowQuery)
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
-	resp, err := l.request(ctx, l.fetchRequest(asked), l.o.MaxWait)
+	resp, err := l.request(ctx, l.fetchRequest(asked), l.o.MaxWait, &l.room)
 	if err != nil {
 		return nil, err
 	}
-	return l.take(resp.(*kmsg.FetchResponse))
+	answer := resp.(*kmsg.FetchResponse)
+	if len(answer.Topics) == 0 {
+		l.room = nil // an idle follower does not keep the megabytes that it needed to catch up
+	}
+	return l.take(answer)
 }
 
 // take is what an answer says, of the session too.
@@ -215,7 +220,7 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic, t.Partitions = q.Topic, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := l.request(ctx, req, 0)
+	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
 	}
@@ -240,7 +245,7 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	t := kmsg.NewOffsetForLeaderEpochRequestTopic()
 	t.Topic, t.Partitions = q.Topic, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := l.request(ctx, req, 0)
+	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
 	}

@@ -3,8 +3,10 @@ package wire
 import (
 	"bufio"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"sync"
 
@@ -66,6 +68,7 @@ type call struct {
 	id     int32
 	key    int16
 	flex   bool
+	room   *[]byte     // of RequestInto, else nil
 	answer chan []byte // receives the answer's body, or is closed when there will be none
 }
 
@@ -103,7 +106,7 @@ func (c *Conn) negotiate(ctx context.Context) error {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.Version = version
 		req.ClientSoftwareName, req.ClientSoftwareVersion = c.opts.SoftwareName, c.opts.SoftwareVersion
-		body, err := c.roundTrip(ctx, req)
+		body, err := c.roundTrip(ctx, req, nil)
 		if err != nil {
 			return err
 		}
@@ -155,21 +158,28 @@ func (c *Conn) Done() <-chan struct{} { return c.dead }
 // Request sends req in the highest version that both ends speak and waits for its answer. When ctx
 // ends first its error is returned, and the answer is dropped when it comes; the connection lives on.
 func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	return c.request(ctx, req, -1)
+	return c.request(ctx, req, -1, nil)
 }
 
 // RequestVersion is Request with a version of the caller's choice.
 func (c *Conn) RequestVersion(ctx context.Context, req kmsg.Request, version int16) (kmsg.Response, error) {
-	return c.request(ctx, req, version)
+	return c.request(ctx, req, version, nil)
 }
 
-func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16) (kmsg.Response, error) {
+// RequestInto is Request for a caller that gets large answers one after another: the answer is read into *room, which is
+// replaced if it is too small, and its byte fields are valid until room is used again. After an error room must be left
+// alone until Close has returned.
+func (c *Conn) RequestInto(ctx context.Context, req kmsg.Request, room *[]byte) (kmsg.Response, error) {
+	return c.request(ctx, req, -1, room)
+}
+
+func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, room *[]byte) (kmsg.Response, error) {
 	version, err := c.pick(req, want)
 	if err != nil {
 		return nil, err
 	}
 	req.SetVersion(version)
-	body, err := c.roundTrip(ctx, req)
+	body, err := c.roundTrip(ctx, req, room)
 	if err != nil {
 		return nil, err
 	}
@@ -206,8 +216,8 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 }
 
 // roundTrip sends a request as it is and returns the body of its answer.
-func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request) ([]byte, error) {
-	call := &call{key: req.Key(), flex: req.IsFlexible(), answer: make(chan []byte, 1)}
+func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, room *[]byte) ([]byte, error) {
+	call := &call{key: req.Key(), flex: req.IsFlexible(), room: room, answer: make(chan []byte, 1)}
 	if err := c.send(ctx, call, req); err != nil {
 		return nil, err
 	}
@@ -269,15 +279,40 @@ func (c *Conn) read() {
 	defer close(c.done)
 	r := bufio.NewReader(c.conn)
 	for {
-		frame, err := ReadFrame(r, c.opts.MaxFrame)
+		frame, err := c.nextFrame(r)
 		if err == nil {
-			err = c.deliver(frame.B)
+			err = c.deliver(frame)
 		}
 		if err != nil {
 			_ = c.fail(err) // those who wait are told
 			return
 		}
 	}
+}
+
+// nextFrame reads an answer, into the room of the call that it is for if that has enough.
+func (c *Conn) nextFrame(r *bufio.Reader) ([]byte, error) {
+	head, err := r.Peek(FrameSizeBytes)
+	if err != nil {
+		return nil, err
+	}
+	room := new([]byte)
+	c.mu.Lock()
+	if len(c.waiting) > 0 && c.waiting[0].room != nil {
+		room = c.waiting[0].room
+	}
+	c.mu.Unlock()
+	if size := int(int32(binary.BigEndian.Uint32(head))); size >= 4 && size <= min(cap(*room), c.opts.MaxFrame) {
+		_, _ = r.Discard(FrameSizeBytes) // they have been peeked at
+		_, err := io.ReadFull(r, (*room)[:size])
+		return (*room)[:size], err
+	}
+	frame, err := ReadFrame(r, c.opts.MaxFrame)
+	if err != nil {
+		return nil, err
+	}
+	*room = frame.B
+	return frame.B, nil
 }
 
 func (c *Conn) deliver(frame []byte) error {

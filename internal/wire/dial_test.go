@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -276,5 +277,34 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 		}
 		ctx, cancel = context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
+	}
+}
+
+// Answers are read into the caller's room, which grows when it must; the answer to another request leaves it alone.
+func TestRequestIntoReusesRoom(t *testing.T) {
+	t.Parallel()
+	ids := make(chan string, 1)
+	c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte {
+		return respond(h, &kmsg.MetadataResponse{Version: h.Version, ClusterID: new(<-ids)})
+	})), "peer", DialOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	ask := func(id string, room *[]byte) {
+		t.Helper()
+		ids <- id
+		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), room); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
+			t.Fatalf("%+v, %v", resp, err)
+		}
+	}
+	var room []byte
+	ask("small", &room)
+	ask(strings.Repeat("large", 1000), &room)
+	grown := room
+	ask("again", &room)
+	ask("other", nil)
+	if !strings.Contains(string(grown), "again") {
+		t.Errorf("the room holds %q", grown[:30])
 	}
 }
