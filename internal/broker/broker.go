@@ -91,8 +91,8 @@ func New(opts Options) *Broker {
 	b.image.Store(metadata.EmptyImage())
 	b.builder = newImageBuilder(b.registered, b.publish)
 	b.observer = newObserver(&b.opts, b.builder.apply, b.builder.restore)
-	b.channel = newChannel(opts.Dial, b.observer.leaderAddr, opts.Logger)
-	b.forwarding = newChannel(opts.Dial, b.observer.leaderAddr, opts.Logger)
+	b.channel = newChannel(opts.NodeID, opts.Dial, b.observer.leaderAddr, opts.Logger)
+	b.forwarding = newChannel(opts.NodeID, opts.Dial, b.observer.leaderAddr, opts.Logger)
 	b.life = newLifecycle(&b.opts)
 	b.life.do = b.channel.Do
 	b.life.image = b.known

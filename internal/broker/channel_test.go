@@ -75,7 +75,7 @@ func TestGoneClientLeavesTheChannel(t *testing.T) {
 		}
 	})
 	never := make(chan struct{})
-	c := newChannel((&net.Dialer{}).DialContext, func() (string, <-chan struct{}) { return l.Addr().String(), never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, (&net.Dialer{}).DialContext, func() (string, <-chan struct{}) { return l.Addr().String(), never }, slog.New(slog.DiscardHandler))
 	defer serving.Wait()
 	defer l.Close()
 	defer c.close()
@@ -118,7 +118,7 @@ func TestChannelWithAnAddressThatSwallows(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	never := make(chan struct{})
-	c := newChannel(dial, func() (string, <-chan struct{}) { return "192.0.2.1:9093", never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, dial, func() (string, <-chan struct{}) { return "192.0.2.1:9093", never }, slog.New(slog.DiscardHandler))
 	first := make(chan error, 1)
 	go func() {
 		_, err := c.Do(t.Context(), kmsg.NewPtrEnvelopeRequest())

@@ -81,7 +81,6 @@ func (c *cluster) launch(i int) {
 		}
 	}
 	c.nodes[i].start()
-	c.network.runs(i+1, c.nodes[i].pid())
 }
 
 // fell is kill -9 of a node.

@@ -166,7 +166,7 @@ func (j *judge) read(ctx context.Context, admin *kadm.Client, whole bool) (wrong
 
 // listed asks for offsets until nothing retriable is wrong: a leader that was just elected does not know its high watermark
 // yet, and one that was just killed may still be named.
-func listed(ctx context.Context, topics []string, list func(context.Context, ...string) (kadm.ListedOffsets, error)) (kadm.ListedOffsets, error) {
+func listed[O interface{ Error() error }](ctx context.Context, topics []string, list func(context.Context, ...string) (O, error)) (O, error) {
 	for {
 		offsets, err := list(ctx, topics...)
 		if err == nil {
@@ -238,7 +238,9 @@ func (j *judge) acknowledged(records []acked) (wrong []string) {
 // offsets: no group's offset is behind what the group was told is stored, and each has the epoch it came with.
 func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit) (wrong []string) {
 	for group, promised := range commits {
-		stored, err := admin.FetchOffsets(ctx, group)
+		stored, err := listed(ctx, nil, func(ctx context.Context, _ ...string) (kadm.OffsetResponses, error) {
+			return admin.FetchOffsets(ctx, group)
+		})
 		if err != nil {
 			wrong = append(wrong, fmt.Sprintf("%s: offsets: %v", group, err))
 			continue

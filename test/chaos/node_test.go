@@ -5,12 +5,10 @@ package chaos
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/reference"
 )
 
 // node is one `stele serve` process at a time on one data directory and fixed ports.
@@ -46,22 +45,12 @@ func newNode(t *testing.T, settings ...string) *node {
 	return n
 }
 
-// portsTried counts the ports that freePort has looked at.
-var portsTried atomic.Int64
-
-// freePort is a port that nobody listens on, below those that the kernel gives to outgoing connections: one of them could
-// take the port of a node while it is down.
 func freePort(t *testing.T) int {
-	const first, count = 12000, 20000
-	for range count {
-		port := first + (os.Getpid()*997+int(portsTried.Add(1)))%count
-		if l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
-			l.Close()
-			return port
-		}
+	port, err := reference.FreePort()
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatal("no port is free")
-	return 0
+	return port
 }
 
 func (n *node) addr() string { return fmt.Sprintf("127.0.0.1:%d", n.port) }
@@ -182,9 +171,6 @@ func (n *node) mustAck(topic, key string) (time.Time, int64) {
 // client is a franz-go client that comes back quickly after a kill.
 func (n *node) client(options ...kgo.Opt) *kgo.Client {
 	n.t.Helper()
-	if len(n.seeds) > 0 {
-		options = append(options, kgo.Dialer(clientDialer.DialContext))
-	}
 	c, err := kgo.NewClient(append([]kgo.Opt{
 		kgo.SeedBrokers(n.bootstrap()...), kgo.RetryBackoffFn(func(int) time.Duration { return 25 * time.Millisecond }),
 		kgo.AlwaysRetryEOF(), kgo.MetadataMinAge(50 * time.Millisecond), kgo.MetadataMaxAge(2 * time.Second),

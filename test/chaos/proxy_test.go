@@ -3,31 +3,29 @@
 package chaos
 
 import (
-	"bytes"
+	"bufio"
 	"context"
+	"encoding/binary"
 	"fmt"
-	"maps"
+	"io"
 	"net"
-	"os"
-	"path/filepath"
-	"strings"
+	"regexp"
 	"sync"
 	"testing"
 	"time"
 )
 
 // network is what lies between the nodes of a cluster and their clients: each listener is known to the others by a proxy,
-// which knows by the process that owns a connection who has opened it. A link may be cut, each way for itself: what is sent
+// which knows by the client id who has opened a connection. A link may be cut, each way for itself: what is sent
 // is held back, as by a network that loses every packet, and comes when the link is whole again. Party 0 is everybody else.
 type network struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced when a cut changes
 	cut     map[[2]int]bool
-	pids    map[int]int // by party
 }
 
 func newNetwork() *network {
-	return &network{changed: make(chan struct{}), cut: map[[2]int]bool{}, pids: map[int]int{}}
+	return &network{changed: make(chan struct{}), cut: map[[2]int]bool{}}
 }
 
 func (w *network) change(alter func()) {
@@ -53,9 +51,6 @@ func (w *network) isolate(party, parties int) {
 
 func (w *network) heal() { w.change(func() { clear(w.cut) }) }
 
-// runs says which process a party is.
-func (w *network) runs(party, pid int) { w.change(func() { w.pids[party] = pid }) }
-
 // open waits until what from sends reaches to, or ctx ends.
 func (w *network) open(ctx context.Context, from, to int) bool {
 	for {
@@ -73,38 +68,21 @@ func (w *network) open(ctx context.Context, from, to int) bool {
 	}
 }
 
-// clientDialer connects from an address that no node has, which spares a proxy the search for the owner.
-var clientDialer = &net.Dialer{Timeout: 10 * time.Second, LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+// nodeClientID matches the client ids with which nodes speak to each other.
+var nodeClientID = regexp.MustCompile(`(?:broker|controller)-([1-9])`)
 
-// owner is the party whose process has the other end of a connection.
-func (w *network) owner(conn net.Conn) int {
-	from, to := conn.RemoteAddr().(*net.TCPAddr), conn.LocalAddr().(*net.TCPAddr)
-	if !from.IP.Equal(to.IP) {
-		return 0
-	}
-	table, err := os.ReadFile("/proc/net/tcp")
+// owner waits for the first request on a connection, and tells by its client id which party has opened it.
+func owner(requests *bufio.Reader) (int, error) {
+	const idAt = 14 // after size, key, version, correlation id and the length of the id
+	head, err := requests.Peek(idAt)
 	if err != nil {
-		return 0
+		return 0, err
 	}
-	want := fmt.Appendf(nil, "0100007F:%04X 0100007F:%04X", from.Port, to.Port)
-	socket := ""
-	for line := range bytes.Lines(table) {
-		if bytes.Contains(line, want) {
-			socket = "socket:[" + strings.Fields(string(line))[9] + "]"
-		}
+	head, err = requests.Peek(idAt + max(0, int(int16(binary.BigEndian.Uint16(head[idAt-2:])))))
+	if m := nodeClientID.FindSubmatch(head[idAt:]); m != nil {
+		return int(m[1][0] - '0'), nil
 	}
-	w.mu.Lock()
-	pids := maps.Clone(w.pids)
-	w.mu.Unlock()
-	for party, pid := range pids {
-		descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
-		for _, d := range descriptors {
-			if target, err := os.Readlink(d); err == nil && target == socket {
-				return party
-			}
-		}
-	}
-	return 0
+	return 0, err
 }
 
 // proxy is one listener of a party as others see it.
@@ -167,8 +145,10 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer near.Close()
-	from := p.network.owner(near)
-	if !p.network.open(ctx, from, p.party) {
+	context.AfterFunc(ctx, func() { near.Close() })
+	requests := bufio.NewReader(near)
+	from, err := owner(requests)
+	if err != nil || !p.network.open(ctx, from, p.party) {
 		return
 	}
 	far, err := (&net.Dialer{Timeout: 5 * time.Second}).DialContext(ctx, "tcp", p.backend)
@@ -177,7 +157,7 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 	}
 	defer far.Close()
 	var both sync.WaitGroup
-	pump := func(to, of net.Conn, sender, receiver int) {
+	pump := func(to io.Writer, of io.Reader, sender, receiver int) {
 		defer cancel()
 		buf := make([]byte, 64<<10)
 		for {
@@ -190,10 +170,9 @@ func (p *proxy) carry(ctx context.Context, near net.Conn) {
 			}
 		}
 	}
-	both.Go(func() { pump(far, near, from, p.party) })
+	both.Go(func() { pump(far, requests, from, p.party) })
 	both.Go(func() { pump(near, far, p.party, from) })
 	<-ctx.Done()
-	near.Close()
 	far.Close()
 	both.Wait()
 }

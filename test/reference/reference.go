@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -83,14 +84,20 @@ func ToolClass(name string) string {
 	return tools + name
 }
 
-// FreePort returns a TCP port on 127.0.0.1 that nothing listened on a moment ago.
+// portsTried counts the ports that FreePort has looked at.
+var portsTried atomic.Int64
+
+// FreePort returns a TCP port on 127.0.0.1 that nothing listened on a moment ago, and another each time. It is below those
+// that the kernel gives to outgoing connections, one of which could take the port of a node that is down or still starting.
 func FreePort() (int, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return 0, err
+	const first, count = 12000, 20000
+	for range count {
+		port := first + (os.Getpid()%count*997+int(portsTried.Add(1)))%count
+		if l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
+			return port, l.Close()
+		}
 	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port, nil
+	return 0, errors.New("no port is free")
 }
 
 // Node is one Apache Kafka process, broker and controller in one. It is not safe for concurrent use.
