@@ -195,7 +195,7 @@ func TestA4_panic_during_an_append(t *testing.T) {
 	f := x.onFault()
 	x.open().append(batch(100, 2000, ts0))
 	size := len(x.file(logName(0)))
-	f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Panic: true})
+	f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Panic: true, Short: 1 << 20})
 	_, err := x.try(batch(10, 400, ts0), 0, AppendOptions{})
 	var se *StorageError
 	if !errors.As(err, &se) || !errors.Is(err, errPanic) || se.Offline {

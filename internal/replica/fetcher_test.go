@@ -26,6 +26,8 @@ type nextDoor struct {
 	spoil func(q FollowQuery, a *Followed)
 	// down, if not nil, is the error of every request.
 	down error
+	// clueless answers every question for an offset with "unknown".
+	clueless bool
 	// most bounds the bytes of one answer, 0 not.
 	most int
 	// interrupted is how many fetches were given up.
@@ -96,7 +98,11 @@ func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (Of
 	}
 	l.mu.Lock()
 	l.asked = append(l.asked, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
+	clueless := l.clueless
 	l.mu.Unlock()
+	if clueless {
+		return OffsetAndEpoch{NoOffset, NoEpoch}, nil
+	}
 	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9, Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
 		CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
 	return OffsetAndEpoch{res[0].Offset, res[0].Epoch}, res[0].Err

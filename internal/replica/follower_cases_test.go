@@ -321,12 +321,16 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 		refused := 0
 		for i := range 30 {
 			if i%3 == 1 {
-				fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: "t-0/00000000000000000000.log", Panic: true, Short: 60 * (i % 2)})
+				fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: "t-0/00000000000000000000.log", Panic: true, Short: []int{0, 60, len(stamped(7, 0))}[i/3%3]})
 			}
 			if r := p.l.produce("t", stamped(7, int64(1000*i))); r.Err != nil {
 				refused++
 			}
 			fault.Clear()
+			// The next append would write over what was left: a crash now would find it.
+			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-refused)*len(stamped(7, 0)) {
+				t.Fatalf("after %d appends, of which %d were refused, the segment has %d bytes: %v", i+1, refused, len(held), err)
+			}
 		}
 		if refused != 10 {
 			t.Errorf("%d of 30 appends were refused, want 10", refused)
@@ -419,6 +423,63 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 		a := <-p.l.altered
 		if a.change.Joining != 2 || !slices.Contains(a.change.NewISR, ISRMember{ID: 2, BrokerEpoch: 55}) {
 			t.Errorf("proposed: %+v", a.change)
+		}
+	})
+}
+
+// E-027: a follower shows a consumer nothing above its own high watermark, though it has more.
+func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
+	crafted(t, []reign{{0, 0}}, 10, []reign{{0, 0}}, 10, func(p *pair) {
+		p.line.spoilNext(func(*Followed) bool {
+			p.line.down = errors.New("the next answer would bring the high watermark")
+			return false
+		})
+		p.l.produceAcks("t", 1, stamped(5, 1000))
+		settle(time.Second)
+		if got, pos := p.f.fetch(consume(9, -1, -1)), p.f.partition("t").Positions(); got != "[9-9 e0]" || pos.End != 15 {
+			t.Errorf("%s of %+v", got, pos)
+		}
+	})
+}
+
+// E-056: a follower takes the leader's log start with its next fetch, and only then is a deletion answered.
+func TestE056_a_follower_takes_the_log_start(t *testing.T) {
+	crafted(t, []reign{{0, 0}}, 80, []reign{{0, 0}}, 80, func(p *pair) {
+		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 || pos.LogStart != 50 {
+			t.Errorf("%+v, the follower has %+v", r, pos)
+		}
+	})
+}
+
+// E-064: an answer with a diverging epoch only cuts; the high watermark and the log start in it are not taken.
+func TestE064_a_diverging_answer_only_cuts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.l.history(1, 0, 80, reign{0, 0}, reign{3, 50})
+		p.f.history(2, 0, 70, reign{0, 0}, reign{2, 50})
+		p.line.spoil = func(_ FollowQuery, a *Followed) {
+			a.HighWatermark, a.LogStart, p.line.down = 40, 30, errors.New("one answer is all")
+		}
+		p.l.reach(1, 4)
+		p.f.reach(1, 4)
+		settle(time.Second)
+		if pos := p.f.partition("t").Positions(); pos.End != 50 || pos.HighWatermark != 0 || pos.LogStart != 0 {
+			t.Errorf("%+v", pos)
+		}
+	})
+}
+
+// E-065: a follower that is out of range, and is told -1 for the leader's end, cuts nothing and asks again about once a second.
+func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
+	crafted(t, []reign{{0, 0}}, 20, []reign{{0, 0}}, 20, func(p *pair) {
+		p.line.mu.Lock()
+		p.line.clueless = true
+		p.line.spoil = func(_ FollowQuery, a *Followed) { a.Err = &OffsetOutOfRangeError{} }
+		p.line.mu.Unlock()
+		settle(20 * time.Second)
+		asked := strings.Count(p.line.exchange(), "latest")
+		if pos := p.f.partition("t").Positions(); pos.End != 20 || pos.LogStart != 0 || p.f.m.Stats().Failed != 0 || asked < 8 || asked > 25 {
+			t.Errorf("%+v after %d questions", pos, asked)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package vfs
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -146,6 +147,9 @@ func (f *Fault) Changes() int {
 	return f.count
 }
 
+// errPanicAfterWrite tells a write to put down its Short bytes, and then to panic.
+var errPanicAfterWrite = errors.New("injected panic")
+
 // check says whether the operation is to fail, and after how many bytes.
 func (f *Fault) check(kind OpKind, names ...string) (short int, err error) {
 	return f.checkBytes(kind, 0, names...)
@@ -192,6 +196,8 @@ func (f *Fault) checkBytes(kind OpKind, bytes int, names ...string) (short int, 
 	case hit.Before != nil:
 		hit.Before()
 		return 0, nil
+	case hit.Panic && kind == OpWrite:
+		return hit.Short, errPanicAfterWrite
 	case hit.Panic:
 		panic(fmt.Sprintf("injected panic: %s %s", kind, names[0]))
 	case hit.Err != nil:
@@ -339,6 +345,9 @@ func (f *faultFile) WriteAt(p []byte, off int64) (int, error) {
 	n, werr := f.File.WriteAt(p[:min(short, len(p))], off)
 	if werr != nil {
 		return n, werr
+	}
+	if err == errPanicAfterWrite {
+		panic("injected panic: write " + f.name)
 	}
 	return n, err
 }

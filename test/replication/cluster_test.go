@@ -232,7 +232,12 @@ func (n *node) stop() {
 	}
 }
 
-func (n *node) pause()  { _ = n.cmd.Process.Signal(syscall.SIGSTOP) }
+// pause returns when all threads of the process have stopped.
+func (n *node) pause() {
+	_ = n.cmd.Process.Signal(syscall.SIGSTOP)
+	_, _ = syscall.Wait4(n.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+}
+
 func (n *node) resume() { _ = n.cmd.Process.Signal(syscall.SIGCONT) }
 
 func (n *node) log() string {

@@ -167,8 +167,13 @@ func TestE055_no_unclean_election(t *testing.T) {
 	if _, err := c.produce(2, "t", -1, "c", 90, 1); !kerr.IsRetriable(err) {
 		t.Errorf("produce: %v", err)
 	}
-	if _, _, err := c.read(2, "t", 0); err != nil && !kerr.IsRetriable(err) {
-		t.Errorf("fetch: %v", err)
+	// From version 11 on any replica serves consumers (KIP-392), also one that has no leader.
+	fetch := kmsg.NewPtrFetchRequest()
+	fetch.Topics = []kmsg.FetchRequestTopic{{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
+	for version, want := range map[int16]int16{10: kerr.NotLeaderForPartition.Code, 11: 0} {
+		if got := inVersion[*kmsg.FetchResponse](c, 2, version, fetch).Topics[0].Partitions[0]; got.ErrorCode != want || got.HighWatermark > 90 {
+			t.Errorf("fetch v%d: error %d, high watermark %d", version, got.ErrorCode, got.HighWatermark)
+		}
 	}
 	c.brokers[1].start()
 	c.led("t", 1, 1, 2)
@@ -301,16 +306,8 @@ func TestE070_reassignment_under_load(t *testing.T) {
 		}
 	})
 	<-begun
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	topic := kmsg.NewAlterPartitionAssignmentsRequestTopic()
-	topic.Topic = "t"
-	p := kmsg.NewAlterPartitionAssignmentsRequestTopicPartition()
-	p.Replicas = []int32{2, 3}
-	topic.Partitions = append(topic.Partitions, p)
-	req.Topics = append(req.Topics, topic)
-	resp := must[*kmsg.AlterPartitionAssignmentsResponse](c, 0, req)
-	if resp.ErrorCode != 0 || resp.Topics[0].Partitions[0].ErrorCode != 0 {
-		t.Fatalf("%+v", resp)
+	if err := c.reassign("t", 2, 3); err != nil {
+		t.Error(err)
 	}
 	after := c.state("t", func(s state) bool { return sameMembers(s.replicas, []int32{2, 3}) && sameMembers(s.isr, []int32{2, 3}) })
 	close(stop)

@@ -1,0 +1,135 @@
+package replication
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/internal/record"
+)
+
+// inVersion sends a request as it is, in one version, on a connection of its own.
+func inVersion[T kmsg.Response](c *cluster, broker int32, version int16, req kmsg.Request) T {
+	c.t.Helper()
+	conn, err := probe.Dial(c.brokers[broker].addr, patience)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer conn.Close()
+	req.SetVersion(version)
+	resp, err := conn.Request(req)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return resp.(T)
+}
+
+// firstOfProducer is a request with the first record of an idempotent producer for t-0, acks=all.
+func firstOfProducer(t *testing.T, timeout time.Duration) *kmsg.ProduceRequest {
+	build := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 77}})
+	if err := build.Append(1000, nil, []byte("once"), nil); err != nil {
+		t.Fatal(err)
+	}
+	return &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: int32(timeout.Milliseconds()),
+		Topics: []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: build.Bytes()}}}}}
+}
+
+// E-043: a follower answers Produce with NOT_LEADER_OR_FOLLOWER; from version 10 on it names the leader and its address.
+func TestE043_a_follower_names_the_leader(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2)
+	c.create("t", []int32{1, 2})
+	c.mustProduce(1, "t", -1, "a", 0, 1) // the follower has taken its role
+	for version, want := range map[int16]string{9: "6 -1 -1", 10: "6 1 0 1@" + c.brokers[1].addr} {
+		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, patience))
+		p := resp.Topics[0].Partitions[0]
+		got := fmt.Sprint(p.ErrorCode, p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch)
+		for _, b := range resp.Brokers {
+			got += fmt.Sprintf(" %d@%s:%d", b.NodeID, b.Host, b.Port)
+		}
+		if got != want {
+			t.Errorf("version %d: %s, want %s", version, got, want)
+		}
+	}
+}
+
+// E-041, E-046: a leader is killed with a record that one follower has and that is not acknowledged. The next leader tells
+// no latest offset while its high watermark lags (78, below version 5 5), and stores the producer's retry not a second time.
+func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
+	c.create("t", []int32{1, 2, 3})
+	c.mustProduce(1, "t", -1, "a", 0, 5)
+	replicated := int64(len(c.equal("t", 5, 1, 2, 3)))
+	c.brokers[3].pause()
+	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9, firstOfProducer(t, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
+		t.Fatalf("without broker 3: %+v", p)
+	}
+	c.until("broker 2 has the record", func() (bool, string) {
+		info, err := os.Stat(filepath.Join(c.brokers[2].dirs[0], "t-0", "00000000000000000000.log"))
+		return err == nil && info.Size() > replicated, fmt.Sprint(err)
+	})
+	c.brokers[1].kill()
+	list := func(version int16, timestamp int64) string {
+		req := kmsg.NewPtrListOffsetsRequest()
+		req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: timestamp}}}}
+		p := inVersion[*kmsg.ListOffsetsResponse](c, 2, version, req).Topics[0].Partitions[0]
+		return fmt.Sprint(p.ErrorCode, p.Offset)
+	}
+	c.until("broker 2 leads", func() (bool, string) { got := list(5, -2); return got == "0 0", got })
+	if v5, v4, byTime := list(5, -1), list(4, -1), list(5, 0); v5 != "78 -1" || v4 != "5 -1" || byTime != "0 0" {
+		t.Errorf("latest: %s, in version 4: %s, by time: %s", v5, v4, byTime)
+	}
+	c.brokers[3].resume()
+	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, patience)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
+		t.Errorf("the retry: %+v", p)
+	}
+	if got := list(5, -1); got != "0 6" {
+		t.Errorf("latest: %s", got)
+	}
+	c.equal("t", 6, 2, 3)
+}
+
+// B-146: a leader comes back with an empty disk. A client that knows only its address writes, and reads in a group all that
+// was acknowledged before and since.
+func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")
+	c.create("t", []int32{2, 1, 3})
+	c.mustProduce(2, "t", -1, "r", 0, 100)
+	c.brokers[2].kill()
+	if err := os.RemoveAll(c.brokers[2].dirs[0]); err != nil {
+		t.Fatal(err)
+	}
+	c.brokers[2].begin()
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[2].addr), kgo.MetadataMinAge(20*time.Millisecond), kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	defer cancel()
+	c.brokers[2].wait()
+	if err := client.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("r100")}).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+	for next := 0; next <= 100; {
+		for _, r := range client.PollFetches(ctx).Records() {
+			if string(r.Value) != fmt.Sprint("r", next) {
+				t.Fatalf("%s where record %d is next", r.Value, next)
+			}
+			next++
+		}
+		if ctx.Err() != nil {
+			t.Fatalf("only %d records were read", next)
+		}
+	}
+	c.equal("t", 101, 1, 2, 3)
+}

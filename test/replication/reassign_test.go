@@ -1,0 +1,64 @@
+package replication
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// reassign moves partition 0 to the replicas; none cancels its move.
+func (c *cluster) reassign(topic string, replicas ...int32) error {
+	answers, err := kadm.NewClient(c.client).AlterPartitionAssignments(c.t.Context(), kadm.AlterPartitionAssignmentsReq{topic: {0: replicas}})
+	return errors.Join(err, answers[topic][0].Err)
+}
+
+// M-052 with real followers: a move waits for a new replica that is down, is listed, cancelled (85 the second time) and
+// replaced; it ends by itself when all new replicas have copied the log. Only the loss of a replica raises the leader epoch.
+func TestM052_reassignments_with_real_followers(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 5)
+	c.create("t", []int32{1, 2, 3})
+	c.mustProduce(1, "t", -1, "a", 0, 500)
+	comesTo := func(replicas, isr []int32, listing string) state {
+		t.Helper()
+		s := c.state("t", func(s state) bool { return slices.Equal(s.replicas, replicas) && sameMembers(s.isr, isr) })
+		listed, err := kadm.NewClient(c.client).ListPartitionReassignments(t.Context(), kadm.TopicsSet{"t": {0: {}}})
+		if got := fmt.Sprint(listed["t"][0].AddingReplicas, listed["t"][0].RemovingReplicas); err != nil || got != listing {
+			t.Fatalf("adding and removing %s, want %s: %v", got, listing, err)
+		}
+		c.equal("t", 500, isr...)
+		return s
+	}
+	move := func(replicas ...int32) {
+		t.Helper()
+		if err := c.reassign("t", replicas...); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.brokers[5].stop()
+	move(3, 4, 5)
+	if s := comesTo([]int32{3, 4, 5, 1, 2}, []int32{1, 2, 3, 4}, "[4 5] [1 2]"); s.leader != 1 || s.epoch != 0 {
+		t.Errorf("while it moves: %+v", s)
+	}
+	move()
+	comesTo([]int32{3, 1, 2}, []int32{1, 2, 3}, "[] []")
+	if err := c.reassign("t"); !errors.Is(err, kerr.NoReassignmentInProgress) {
+		t.Errorf("the second cancellation: %v", err)
+	}
+	move(1, 2, 5)
+	move(3, 4, 5)
+	before := comesTo([]int32{3, 4, 5, 1, 2}, []int32{1, 2, 3, 4}, "[4 5] [1 2]")
+	c.brokers[5].start()
+	moved := comesTo([]int32{3, 4, 5}, []int32{3, 4, 5}, "[] []")
+	move(5, 4, 3)
+	reordered := comesTo([]int32{5, 4, 3}, []int32{3, 4, 5}, "[] []")
+	move(4, 3)
+	shrunk := comesTo([]int32{4, 3}, []int32{3, 4}, "[] []")
+	if moved.leader != 3 || moved.epoch != before.epoch+1 || reordered.epoch != moved.epoch || shrunk.leader != 3 || shrunk.epoch != moved.epoch+1 {
+		t.Errorf("before %+v, moved %+v, reordered %+v, shrunk %+v", before, moved, reordered, shrunk)
+	}
+}
