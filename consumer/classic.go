@@ -278,14 +278,14 @@ func (p *classic) beat(g *group) {
 }
 
 // leave says good-bye; a static member does not, so that its partitions wait for it.
-func (p *classic) leave(ctx context.Context, g *group) error {
+func (p *classic) leave(ctx context.Context, g *group, reason string) error {
 	if g.id == "" || g.instance != nil {
 		return nil
 	}
 	req := kmsg.NewPtrLeaveGroupRequest()
 	req.Group, req.MemberID = g.c.o.GroupID, g.id
 	m := kmsg.NewLeaveGroupRequestMember()
-	m.MemberID, m.Reason = g.id, kmsg.StringPtr("the consumer is closed")
+	m.MemberID, m.Reason = g.id, &reason
 	req.Members = append(req.Members, m)
 	g.id, p.generation = "", -1
 	_, err := req.RequestWith(ctx, g.c.client)

@@ -81,8 +81,8 @@ type groupProtocol interface {
 	live(g *group) error
 	// beat tells the coordinator that the member is there, while its program deals with a rebalance.
 	beat(g *group)
-	// leave tells it that the member is not.
-	leave(ctx context.Context, g *group) error
+	// leave tells it that the member is not, and why, where the protocol has room for that (KIP-800).
+	leave(ctx context.Context, g *group, reason string) error
 }
 
 func newGroup(c *Consumer) *group {
@@ -219,7 +219,7 @@ func (g *group) abandon() {
 	lost := g.lose()
 	if g.instance == nil {
 		ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
-		_ = g.protocol.leave(ctx, g)
+		_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
 		cancel()
 	}
 	g.tellLost(lost)
@@ -328,7 +328,7 @@ func (g *group) leave(ctx context.Context) error {
 		}
 	}
 	if !g.gone {
-		if e := g.protocol.leave(ctx, g); e != nil && err == nil {
+		if e := g.protocol.leave(ctx, g, "the consumer is closed"); e != nil && err == nil {
 			g.c.log.Debug("group: leaving", "group", g.c.o.GroupID, "error", e)
 		}
 	}

@@ -247,7 +247,7 @@ func (p *nextGen) beat(g *group) {
 }
 
 // leave says good-bye; a static member says that it will be back.
-func (p *nextGen) leave(ctx context.Context, g *group) error {
+func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 	if p.epoch <= 0 {
 		return nil
 	}

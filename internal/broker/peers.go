@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"fmt"
 	"net"
 	"strconv"
 	"sync"
@@ -80,7 +79,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-%s", p.broker.opts.NodeID, p.clientID)})
+	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, wire.DialOptions{ClientID: p.clientID})
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -59,8 +60,9 @@ func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChann
 	if o.Now == nil {
 		o.Now = time.Now
 	}
+	self := fmt.Sprintf("broker-%d-", b.opts.NodeID)
 	life, end := context.WithCancel(context.Background())
-	return &TxnChannel{o: o, broker: b, local: local, asks: newPeers(b, o.Listener, "txn-verifier"), markers: newPeers(b, o.Listener, "txn-markers"),
+	return &TxnChannel{o: o, broker: b, local: local, asks: newPeers(b, o.Listener, self+"txn-verifier"), markers: newPeers(b, o.Listener, self+"txn-markers"),
 		batchers: map[int32]*addBatcher{}, life: life, end: end}
 }
 

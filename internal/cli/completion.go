@@ -27,7 +27,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 	})
 	for path, complete := range map[string]completer{
 		"produce": topics, "consume": topics, "topic describe": topics, "topic alter": topics, "topic delete": topics, "topic producers": topics,
-		"group describe": groups, "group delete": groups, "group reset-offsets": groups, "partition reassign plan": topics,
+		"partition history": topics, "group explain": groups, "group describe": groups, "group delete": groups, "group reset-offsets": groups, "partition reassign plan": topics,
 	} {
 		if cmd, _, err := root.Find(strings.Fields(path)); err == nil {
 			cmd.ValidArgsFunction = complete
@@ -40,7 +40,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 		}
 	}
 	for path, flags := range map[string]map[string]completer{
-		"consume": {"group": groups}, "group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
+		"events": {"group": groups, "topic": topics}, "consume": {"group": groups}, "group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
 	} {
 		cmd, _, err := root.Find(strings.Fields(path))
 		if err != nil {

@@ -13,10 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // explanation is what is known of a group's offsets, and what it comes to.
@@ -29,6 +28,9 @@ type explanation struct {
 	Members     []groupMemberView      `json:"members"`
 	Partitions  []partitionExplanation `json:"partitions"`
 	Verdict     string                 `json:"verdict"`
+	Remarks     []remark               `json:"remarks"`
+	Events      []*ledger.Event        `json:"events"`         // of the group, its partitions, brokers and disks
+	Gaps        []string               `json:"gaps,omitempty"` // why events may be missing
 }
 
 // partitionExplanation is the facts of one partition and the verdict. Offsets and epochs that are not known are -1,
@@ -63,13 +65,20 @@ type partitionExplanation struct {
 	ConsumeRate    *float64 `json:"consumedPerSecond"`
 
 	// OpenTransactionFrom is where the first open transaction begins, and OpenProducer whose it is.
-	OpenTransactionFrom int64 `json:"openTransactionFrom"`
-	OpenProducer        int64 `json:"openTransactionProducerId"`
+	OpenTransactionFrom int64  `json:"openTransactionFrom"`
+	OpenProducer        int64  `json:"openTransactionProducerId"`
+	OpenTransactionalID string `json:"openTransactionalId,omitempty"`
+
+	// Recent is how many records were written in the last 15 minutes, RecentElsewhere the mean of the topic's other partitions.
+	Recent          int64 `json:"recentRecords"`
+	RecentElsewhere int64 `json:"recentRecordsElsewhere"`
 
 	Finding string `json:"finding"`
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
 
+	events    []*ledger.Event // of this log, and of this group on it
+	removed   *ledger.Event   // the last removal of the committed offset, or nil
 	topicGone bool
 	problem   string // of the partition, as the broker named it
 	retention retentionOf
@@ -86,7 +95,7 @@ func (s seconds) MarshalJSON() ([]byte, error) {
 
 func newGroupExplain(e *env) *cobra.Command {
 	var watch bool
-	var interval time.Duration
+	var interval, since time.Duration
 	cmd := &cobra.Command{
 		Use:   "explain GROUP",
 		Short: "Say how a group stands, partition by partition, and what to do",
@@ -94,7 +103,8 @@ func newGroupExplain(e *env) *cobra.Command {
 offset is still in the log and would pass the check of its leader epoch, and if not,
 from where on the log is another; how far behind it is, in records and in time; when
 retention takes what is not consumed; who consumes it; and which transaction holds
-read_committed consumers up. Against Apache Kafka it says as much.`,
+read_committed consumers up. From the brokers' events (see stele events) it adds how
+that came about, and jumps that are over already. Against Apache Kafka it says all but that.`,
 		Example: `  stele group explain billing
   stele group explain billing --output json
   stele group explain billing --watch --interval 10s`,
@@ -103,15 +113,16 @@ read_committed consumers up. Against Apache Kafka it says as much.`,
 			if interval <= 0 {
 				return usagef("--interval %v: a positive duration", interval)
 			}
-			return e.explainGroup(cmd, args[0], watch, interval)
+			return e.explainGroup(cmd, args[0], watch, interval, since)
 		},
 	}
 	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "look again and again, with the rates of producers and consumers")
 	cmd.Flags().DurationVar(&interval, "interval", 5*time.Second, "how long to wait between two looks")
+	cmd.Flags().DurationVar(&since, "since", 24*time.Hour, "how far back to show events")
 	return cmd
 }
 
-func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interval time.Duration) error {
+func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interval, since time.Duration) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
@@ -120,9 +131,14 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 	ctx, cancel := d.guard(cmd.Context())
 	defer cancel()
 	var before *explanation
+	var events []*ledger.Event
+	reader := newLedgerReader(client)
 	for {
 		limited, done := context.WithTimeout(ctx, 2*requestTimeout)
-		now, err := explain(limited, client, group, time.Now())
+		fresh, gaps := reader.evidence(limited)
+		events = append(events, fresh...)
+		now, err := explain(limited, client, group, events, since)
+		now.Gaps = gaps
 		done()
 		if cmd.Context().Err() != nil && before != nil {
 			return nil
@@ -150,7 +166,8 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 }
 
 // explain gathers the facts. What the caller has no right to see, or the brokers do not tell, is left out.
-func explain(ctx context.Context, client *kgo.Client, group string, now time.Time) (explanation, error) {
+func explain(ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration) (explanation, error) {
+	now := time.Now()
 	what, admin := "explain group "+group, kadm.NewClient(client)
 	x, owner, err := membersOf(ctx, admin, "explain group "+group, group)
 	if err != nil {
@@ -161,7 +178,8 @@ func explain(ctx context.Context, client *kgo.Client, group string, now time.Tim
 	if err != nil {
 		return x, failed(what, err)
 	}
-	if len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 && (x.State == "Dead" || x.State == "") {
+	remembered := slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Group == group })
+	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 && (x.State == "Dead" || x.State == "") {
 		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
 	}
 	committed.Each(func(o kadm.OffsetResponse) {
@@ -172,6 +190,7 @@ func explain(ctx context.Context, client *kgo.Client, group string, now time.Tim
 			x.Partitions = append(x.Partitions, newPartitionExplanation(at, -1, -1, ""))
 		}
 	}
+	x.addRemoved(events, now.Add(-since))
 	slices.SortFunc(x.Partitions, func(a, b partitionExplanation) int {
 		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
 			return c
@@ -182,6 +201,7 @@ func explain(ctx context.Context, client *kgo.Client, group string, now time.Tim
 		p := &x.Partitions[i]
 		p.MemberID = owner[topicPartition{p.Topic, p.Partition}]
 	}
+	x.consult(events, now.Add(-since))
 	return x, x.lookAtLogs(ctx, client, now)
 }
 
@@ -189,7 +209,7 @@ func newPartitionExplanation(at topicPartition, offset int64, epoch int32, metad
 	return partitionExplanation{
 		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset, CommittedEpoch: epoch, Metadata: metadata,
 		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, EpochAnswered: -1, EpochEnd: -1, Lag: -1, StableLag: -1, OpenTransactionFrom: -1, OpenProducer: -1,
-		size: -1,
+		Recent: -1, RecentElsewhere: -1, size: -1,
 	}
 }
 
@@ -257,7 +277,7 @@ func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now ti
 	}
 	// Topics that are gone would spoil the other questions.
 	topics = slices.DeleteFunc(topics, func(name string) bool { return details[name].Err != nil })
-	var starts, ends, stable, newest kadm.ListedOffsets
+	var starts, ends, stable, newest, recent kadm.ListedOffsets
 	var epochs kadm.OffsetsForLeaderEpochs
 	var configs kadm.ResourceConfigs
 	var dirs kadm.DescribedAllLogDirs
@@ -275,6 +295,10 @@ func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now ti
 		all.Go(func() error { ends, _ = settledOffsets(ctx, admin.ListEndOffsets, topics...); return nil })
 		all.Go(func() error { stable, _ = settledOffsets(ctx, admin.ListCommittedOffsets, topics...); return nil })
 		all.Go(func() error { newest, _ = admin.ListMaxTimestampOffsets(ctx, topics...); return nil })
+		all.Go(func() error {
+			recent, _ = admin.ListOffsetsAfterMilli(ctx, now.Add(-recentTime).UnixMilli(), topics...)
+			return nil
+		})
 		all.Go(func() error { configs, _ = admin.DescribeTopicConfigs(ctx, topics...); return nil })
 		all.Go(func() error { dirs, _ = admin.DescribeAllLogDirs(ctx, set); return nil })
 		all.Go(func() error { producers, _ = admin.DescribeProducers(ctx, set); return nil })
@@ -303,6 +327,7 @@ func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now ti
 		if e, ok := epochs[p.Topic][p.Partition]; ok && e.Err == nil {
 			p.EpochAnswered, p.EpochEnd = e.LeaderEpoch, e.EndOffset
 		}
+		p.countRecent(recent[p.Topic], ends[p.Topic])
 		p.retention = retentionFrom(configs, p.Topic)
 		dirs.Each(func(d kadm.DescribedLogDir) {
 			if held, ok := d.Topics.Lookup(p.Topic, p.Partition); ok && d.Broker == p.Leader && !held.IsFuture {
@@ -326,10 +351,28 @@ func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now ti
 		})
 	}
 	_ = reads.Wait()
+	x.nameTransactions(ctx, admin)
 	for i := range x.Partitions {
 		x.Partitions[i].measure(now)
 	}
 	return nil
+}
+
+// countRecent compares what was written lately to this partition and to the others of its topic.
+func (p *partitionExplanation) countRecent(from, to map[int32]kadm.ListedOffset) {
+	var sum, others int64
+	for id, start := range from {
+		switch end, ok := to[id]; {
+		case !ok || end.Err != nil || start.Err != nil || start.Offset < 0:
+		case id == p.Partition:
+			p.Recent = max(0, end.Offset-start.Offset)
+		default:
+			sum, others = sum+max(0, end.Offset-start.Offset), others+1
+		}
+	}
+	if others > 0 {
+		p.RecentElsewhere = sum / others
+	}
 }
 
 func offsetIn(listed kadm.ListedOffsets, p *partitionExplanation) int64 {
@@ -344,41 +387,25 @@ func moment(ms int64) *time.Time {
 	return &at
 }
 
-// topicIDPartition is where a record is to be read.
-type topicIDPartition struct {
-	id        kadm.TopicID
-	topic     string
-	partition int32
-	leader    int32
-}
-
-// timeOf is the timestamp of the first record at or above an offset, nil when it cannot be read.
-func (at topicIDPartition) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
-	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset, p.PartitionMaxBytes = at.partition, offset, -1, -1, -1, 1
-	t := kmsg.NewFetchRequestTopic()
-	t.Topic, t.TopicID, t.Partitions = at.topic, at.id, append(t.Partitions, p)
-	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID, req.MaxBytes, req.SessionEpoch, req.Topics = -1, 1, -1, append(req.Topics, t)
-	resp, err := client.Broker(int(at.leader)).RetriableRequest(ctx, req)
-	if err != nil {
-		return nil
+// nameTransactions finds the transactional ids of the producers whose transactions are open.
+func (x *explanation) nameTransactions(ctx context.Context, admin *kadm.Client) {
+	var producers []int64
+	for _, p := range x.Partitions {
+		if p.OpenProducer >= 0 {
+			producers = append(producers, p.OpenProducer)
+		}
 	}
-	for _, t := range resp.(*kmsg.FetchResponse).Topics {
-		for _, p := range t.Partitions {
-			for b, err := range record.Batches(p.RecordBatches) {
-				if err != nil || p.ErrorCode != 0 {
-					return nil
-				}
-				for r, err := range b.Records(record.Limits{}) {
-					if err == nil && b.OffsetOf(r) >= offset && b.TimestampOf(r) >= 0 {
-						return moment(b.TimestampOf(r))
-					}
-				}
+	if producers == nil {
+		return
+	}
+	listed, _ := admin.ListTransactions(ctx, producers, nil) // without it there is still the producer id
+	for _, txn := range listed {
+		for i := range x.Partitions {
+			if p := &x.Partitions[i]; p.OpenProducer == txn.ProducerID {
+				p.OpenTransactionalID = txn.TxnID
 			}
 		}
 	}
-	return nil
 }
 
 // retentionOf is a topic's rules, -1 for no limit.

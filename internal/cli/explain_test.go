@@ -122,6 +122,8 @@ func TestExplainVerdicts(t *testing.T) {
 		"stranger":       {func(p *partitionExplanation) { p.EpochAnswered, p.EpochEnd = 2, 90 }, findHistory, "records of epoch 2 up to 90 instead"},
 		"at risk":        {func(p *partitionExplanation) { p.retention.ms = (55 * time.Minute).Milliseconds() }, findAtRisk, "retention may delete from 50 on in 5m"},
 		"at risk, bytes": {func(p *partitionExplanation) { p.size, p.retention.bytes = 1000, 550 }, findAtRisk, "in 5m"},
+		"bytes alone":    {func(p *partitionExplanation) { p.size, p.retention.bytes, p.retention.ms = 1000, 550, -1 }, findAtRisk, "in 5m"},
+		"ninety seconds": {func(p *partitionExplanation) { p.NextTime = ago(90 * time.Second) }, findBehind, "1m30s old"},
 		"compacted":      {func(p *partitionExplanation) { p.retention.ms, p.retention.deletes = 1, false }, findBehind, "50 records behind"},
 		"no commit":      {func(p *partitionExplanation) { p.CommittedOffset = -1 }, findNoCommit, "auto.offset.reset"},
 		"transaction":    {func(p *partitionExplanation) { p.LastStableOffset, p.OpenTransactionFrom, p.OpenProducer = 50, 50, 77 }, findTransaction, "producer id 77 is open from 50 on"},

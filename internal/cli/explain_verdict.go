@@ -10,26 +10,45 @@ import (
 // What a partition comes to, from the worst down. Consumers that are running know better than their last commit does,
 // and are told by their own events; this is what the next owner of the partition would find.
 const (
-	findTopicGone     = "topic-gone"
-	findUnavailable   = "unavailable"
-	findTruncated     = "truncated"
-	findEpochUnknown  = "epoch-unknown"
-	findBelowLogStart = "below-log-start"
-	findAboveLogEnd   = "above-log-end"
-	findAtRisk        = "at-risk"
-	findHistory       = "history-differs"
-	findNobody        = "nobody-consumes"
-	findTransaction   = "open-transaction"
-	findNoCommit      = "no-commit"
-	findBehind        = "behind"
-	findUnchecked     = "unchecked"
-	findFine          = "fine"
+	findTopicGone      = "topic-gone"
+	findUnavailable    = "unavailable"
+	findTruncated      = "truncated"
+	findMaybeTruncated = "maybe-truncated"
+	findRemoved        = "offset-removed"
+	findEpochUnknown   = "epoch-unknown"
+	findBelowLogStart  = "below-log-start"
+	findAboveLogEnd    = "above-log-end"
+	findAtRisk         = "at-risk"
+	findHistory        = "history-differs"
+	findNobody         = "nobody-consumes"
+	findTransaction    = "open-transaction"
+	findHot            = "hot-partition"
+	findNoCommit       = "no-commit"
+	findBehind         = "behind"
+	findUnchecked      = "unchecked"
+	findFine           = "fine"
 )
 
-var gravity = []string{findTopicGone, findUnavailable, findTruncated, findEpochUnknown, findBelowLogStart, findAboveLogEnd, findAtRisk, findHistory, findNobody, findTransaction, findNoCommit, findBehind, findUnchecked, findFine}
+var gravity = []string{findTopicGone, findUnavailable, findTruncated, findMaybeTruncated, findRemoved, findEpochUnknown, findBelowLogStart, findAboveLogEnd, findAtRisk, findHistory, findNobody, findTransaction, findHot, findNoCommit, findBehind, findUnchecked, findFine}
 
 // riskTime is how near retention may come to records that are not consumed before it is said.
 const riskTime = time.Hour
+
+// A partition is hot when it is at least hotLag records behind, and got hotFactor times as many as the others within recentTime.
+const (
+	hotLag     = 100
+	hotFactor  = 5
+	recentTime = 15 * time.Minute
+)
+
+// atRisk says whether retention is near: within riskTime, or within half of a retention.ms that is short anyway.
+func (p *partitionExplanation) atRisk() bool {
+	near := riskTime
+	if p.retention.ms >= 0 && p.retention.ms/2 < near.Milliseconds() {
+		near = time.Duration(p.retention.ms/2) * time.Millisecond
+	}
+	return p.UntilRetention != nil && time.Duration(*p.UntilRetention) < near
+}
 
 // measure computes lags and what retention leaves.
 func (p *partitionExplanation) measure(now time.Time) {
@@ -116,12 +135,14 @@ func (x *explanation) judge() {
 		x.Verdict = "no member and no committed offset: the group expired, or never began"
 	case len(x.Partitions) == 0:
 		x.Verdict = fmt.Sprintf("%d members, and no partition is assigned or committed: their subscription may match no topic", len(x.Members))
+	case counts[findFine] == len(x.Partitions) && len(x.Remarks) > 0:
+		x.Verdict = "caught up now, but see what happened"
 	case counts[findFine] == len(x.Partitions):
 		x.Verdict = "all is well"
 	default:
 		x.Verdict = "of " + plural(len(x.Partitions), "partition") + ": " + strings.Join(parts, ", ")
 	}
-	if len(x.Members) == 0 && len(x.Partitions) > 0 {
+	if len(x.Members) == 0 && len(x.Partitions) > counts[findRemoved] {
 		x.Verdict += "; it has no member, and its offsets expire offsets.retention.minutes after the last one left"
 	}
 }
@@ -138,7 +159,7 @@ func (p *partitionExplanation) say(finding, verdict, advice string) {
 }
 
 func (p *partitionExplanation) judge(members bool) {
-	if p.judgePosition() {
+	if p.judgeByLedger() || p.judgePosition() {
 		return
 	}
 	p.judgeProgress(members)
@@ -166,15 +187,14 @@ func (p *partitionExplanation) judgePosition() bool {
 	case p.CommittedEpoch >= 0 && p.EpochAnswered >= 0 && p.EpochEnd < p.CommittedOffset:
 		p.say(findTruncated, fmt.Sprintf("records below the commit were cut, by an election that was not clean: the log differs from %d on or below, %s before the commit", p.EpochEnd, plural(int(p.CommittedOffset-p.EpochEnd), "record")),
 			fmt.Sprintf("the stele and Java consumers go on at %d; what they processed of %d to %d is no longer in the log, other records have those offsets", p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
+		p.Verdict += p.whoCut(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.EpochAnswered < 0 && p.CommittedEpoch > p.LeaderEpoch && p.LeaderEpoch >= 0:
 		p.say(findEpochUnknown, fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was made anew, or the commit is another cluster's", p.CommittedEpoch, p.LeaderEpoch),
 			"consumers reset by auto.offset.reset; set the place with stele group reset-offsets")
 	case p.CommittedOffset < p.LogStart:
 		p.say(findBelowLogStart, fmt.Sprintf("%s from %d to %d were deleted before they were consumed: the log starts at %d", plural(int(p.LogStart-p.CommittedOffset), "record"), p.CommittedOffset, p.LogStart-1, p.LogStart),
 			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more; lengthen retention.ms or retention.bytes of %s, or consume faster", p.LogStart, plural(int(p.HighWatermark-p.LogStart), "record"), p.Topic))
-		if p.LogStartTime != nil {
-			p.Verdict += fmt.Sprintf(", with a record of %s", p.LogStartTime.Format(time.RFC3339))
-		}
+		p.Verdict += p.whoDeleted(p.CommittedOffset)
 	case p.CommittedOffset > p.HighWatermark && (p.CommittedEpoch < 0 || p.EpochAnswered < 0):
 		p.say(findAboveLogEnd, fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch to find out why: the log was cut or made anew, or the offset is another's", plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
 			"consumers reset by auto.offset.reset; commit with epochs (records or positions, not bare offsets)")
@@ -194,18 +214,25 @@ func (p *partitionExplanation) judgeProgress(members bool) {
 		behind += ", the first of them " + inWords(time.Duration(*p.LagTime)) + " old"
 	}
 	switch {
-	case p.UntilRetention != nil && time.Duration(*p.UntilRetention) < min(riskTime, time.Duration(max(0, p.retention.ms/2))*time.Millisecond):
+	case p.atRisk():
 		p.say(findAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset, inWords(time.Duration(*p.UntilRetention))),
-			fmt.Sprintf("stele topic alter %s --config retention.ms=... (now %d), or consume faster", p.Topic, p.retention.ms))
-	case p.Lag > 0 && p.MemberID == "" && members:
-		p.say(findNobody, behind+"; no member has this partition", "do the members subscribe to "+p.Topic+"? stele group describe shows what each has")
-	case p.Lag > 0 && p.MemberID == "":
-		p.say(findNobody, behind+"; no member consumes", "start its consumers")
+			fmt.Sprintf("stele topic alter %s --config retention.ms=... (now %d; retention.bytes %d), or consume faster", p.Topic, p.retention.ms, p.retention.bytes))
 	case p.Lag > 0 && p.StableLag == 0:
 		p.say(findTransaction, fmt.Sprintf("%s for read_uncommitted; read_committed consumers have all that is decided, up to %d", behind, p.LastStableOffset), fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic, p.Partition))
 		if p.OpenTransactionFrom >= 0 {
 			p.Verdict += fmt.Sprintf(": the transaction of producer id %d is open from %d on", p.OpenProducer, p.OpenTransactionFrom)
 		}
+		if p.OpenTransactionalID != "" {
+			p.Verdict += fmt.Sprintf(" (transactional id %q)", p.OpenTransactionalID)
+			p.Advice = "have that producer commit or abort, or wait for its transaction.timeout.ms; stele txn describe shows since when it is open"
+		}
+	case p.Lag > 0 && p.MemberID == "" && members:
+		p.say(findNobody, behind+"; no member has this partition", "do the members subscribe to "+p.Topic+"? stele group describe shows what each has")
+	case p.Lag > 0 && p.MemberID == "":
+		p.say(findNobody, behind+"; no member consumes", "start its consumers")
+	case p.Lag >= hotLag && p.RecentElsewhere >= 0 && p.Recent >= max(hotLag, hotFactor*p.RecentElsewhere):
+		p.say(findHot, fmt.Sprintf("%s; it got %d records in the last %s, the topic's other partitions %d on average", behind, p.Recent, inWords(recentTime), p.RecentElsewhere),
+			"look at the producers' keys or partitioner; more members do not help, since one partition is read by one member")
 	case p.Lag > 0:
 		p.say(findBehind, behind, "")
 		if p.ConsumeRate != nil && p.ProduceRate != nil {
@@ -239,7 +266,7 @@ func inWords(d time.Duration) string {
 	case d < time.Minute:
 		return d.Round(time.Second).String()
 	case d < time.Hour:
-		return strings.TrimSuffix(d.Round(time.Second).String(), "0s")
+		return strings.Replace(d.Round(time.Second).String(), "m0s", "m", 1)
 	case d < 48*time.Hour:
 		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
 	}
@@ -254,7 +281,7 @@ func (e *env) showExplanation(x explanation, again bool) error {
 	if again {
 		e.say("")
 	}
-	e.say("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, orNone(x.State), orNone(x.Protocol), x.Coordinator, plural(len(x.Members), "member"), x.At.Format(time.TimeOnly))
+	e.say("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, orNone(x.State), orNone(x.Protocol), x.Coordinator, plural(len(x.Members), "member"), timeText(&x.At))
 	e.say("  %s", x.Verdict)
 	t := table{header: []string{"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING"}}
 	for _, p := range x.Partitions {
@@ -268,7 +295,11 @@ func (e *env) showExplanation(x explanation, again bool) error {
 		if p.UntilRetention != nil {
 			left = inWords(time.Duration(*p.UntilRetention))
 		}
-		t.add("  "+p.Topic, p.Partition, orDash(p.CommittedOffset), orDash(int64(p.CommittedEpoch)), log, orDash(p.Lag), lagTime, left, orNone(p.MemberID), p.Finding)
+		lag := orDash(p.Lag)
+		if p.StableLag >= 0 && p.StableLag != p.Lag {
+			lag += fmt.Sprintf(" (%d stable)", p.StableLag)
+		}
+		t.add("  "+p.Topic, p.Partition, orDash(p.CommittedOffset), orDash(int64(p.CommittedEpoch)), log, lag, lagTime, left, orNone(p.MemberID), p.Finding)
 	}
 	if len(x.Partitions) > 0 {
 		if err := e.show(nil, t); err != nil {
@@ -280,9 +311,18 @@ func (e *env) showExplanation(x explanation, again bool) error {
 			continue
 		}
 		e.say("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
+		if p.LogStartTime != nil {
+			e.say("    the log has records from %s to %s", timeText(p.LogStartTime), timeText(p.LogEndTime))
+		}
 		if p.Advice != "" {
 			e.say("    -> %s", p.Advice)
 		}
 	}
-	return nil
+	if len(x.Remarks) > 0 {
+		e.say("  what happened:")
+	}
+	for _, r := range x.Remarks {
+		e.say("    %s %s\n      -> %s", timeText(&r.Time), r.What, r.Advice)
+	}
+	return e.showEvidence(x.Events, x.Gaps)
 }

@@ -98,6 +98,8 @@ var (
 	metricUnclean        = nodeMetrics.Counter("stele_unclean_elections_total", "How often this broker came to lead a partition without being known to have all that was acknowledged.", "kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
 	metricCut            = nodeMetrics.Counter("stele_truncated_offsets_total", "Offsets that followers here have cut because their leader's log has others: above the high watermark (uncommitted), where only acks=1 or 0 had acknowledged anything, and below it (committed), after an unclean election or the loss of a disk.", "")
 	metricLogEvents      = nodeMetrics.Counter("stele_log_events_total", "Truncations, moves of log start, recoveries and other events of logs.", "")
+	metricEvents         = nodeMetrics.Counter("stele_events_total", "Events of the cause ledger, by kind; `stele events` shows them.", "")
+	metricEventsLost     = nodeMetrics.Counter("stele_events_lost_total", "Those of them that were only summed up in a storm, or left the node's memory before they were in __stele_events.", "")
 	metricRefused        = nodeMetrics.Counter("stele_epochs_refused_total", "Requests whose leader epoch was older (fenced) or newer (unknown) than the one here.", "")
 	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total", "Partitions of Produce requests that were not acknowledged in time.", "kafka.server:type=DelayedOperationExpirationMetrics,name=ExpiresPerSec")
 	metricWaiting        = nodeMetrics.Gauge("stele_waiting_requests", "Requests that wait for records, replication or time.", "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize")
@@ -170,6 +172,11 @@ var (
 
 // collect gives the numbers of everything but the listeners.
 func (n *node) collect(s telemetry.Sink) {
+	byKind, lost := n.ledger.Counts()
+	for kind, count := range byKind {
+		s.Value(metricEvents, float64(count), "kind", string(kind))
+	}
+	s.Value(metricEventsLost, float64(lost))
 	counts := n.events.Counts()
 	for role, count := range counts.RoleChanges {
 		s.Value(metricRoles, float64(count), "role", role.String())

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
@@ -58,6 +60,8 @@ type node struct {
 	broker        *broker.Broker
 	failed        chan error
 	events        replica.Events
+	ledger        *ledger.Ledger
+	stopRetaining func() // writes the ledger's last events to its topic; nil while none are written
 	closers       []func()
 	// image is where ApiVersions, which is answered before anything else is there, finds the cluster's features;
 	// nil before there are any.
@@ -79,9 +83,11 @@ func startNode(ctx context.Context, c *config.Broker, logger *slog.Logger, level
 func startNodeOn(ctx context.Context, c *config.Broker, logger *slog.Logger, level *slog.LevelVar, authorizer security.Authorizer, seams Seams) (*node, error) {
 	seams = seams.complete()
 	n := &node{
-		authorizer: authorizer, config: c, fs: seams.FS, seams: seams, logger: logger, level: level, id: int32(c.Int("node.id")),
+		authorizer: authorizer, config: c, fs: seams.FS, seams: seams, level: level, id: int32(c.Int("node.id")),
 		incarnation: metadata.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
 	}
+	n.ledger = ledger.New(n.id, n.incarnation.String())
+	n.logger = n.ledger.Logger(logger)
 	if err := n.start(ctx); err != nil {
 		n.unwind()
 		return nil, err
@@ -546,10 +552,27 @@ func (n *node) ready(ctx context.Context) error {
 	}
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas, Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
-		Logger: n.logger, LogLevel: n.level,
+		Ledger: n.ledger, Logger: n.logger, LogLevel: n.level,
 	})
+	if n.config.Bool("ledger.topic.enable") {
+		n.retainLedger()
+	}
 	n.readiness.Met(readyStarted)
 	return nil
+}
+
+// retainLedger has the node's events copied to their topic from now on.
+func (n *node) retainLedger() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		n.broker.RetainLedger(ctx, n.ledger, n.config.InterBrokerListener(), n.brokerAPI.CreateLedgerTopic)
+	})
+	n.stopRetaining = func() {
+		cancel()
+		writer.Wait()
+	}
+	n.onUnwind(n.stopRetaining)
 }
 
 // stop hands leaderships over, which needs the quorum, then takes everything down:
@@ -557,6 +580,9 @@ func (n *node) ready(ctx context.Context) error {
 // elsewhere; their connections end last.
 func (n *node) stop() {
 	n.readiness.NotMet(readyStarted, "is over: the node is stopping")
+	if n.stopRetaining != nil {
+		n.stopRetaining() // while the topic still has a leader
+	}
 	if n.broker != nil && n.config.Bool("controlled.shutdown.enable") {
 		if err := n.broker.ControlledShutdown(context.Background()); err != nil {
 			n.logger.Warn("stopping without the controller's consent", "cause", err)

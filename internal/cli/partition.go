@@ -18,12 +18,12 @@ import (
 func newPartition(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "partition",
-		Short:   "Elect leaders of partitions, and move their replicas",
+		Short:   "Elect leaders of partitions, move their replicas, and show their history",
 		Example: `  stele partition elect --all`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newPartitionElect(e), newPartitionReassign(e), newPartitionThrottle(e))
+	cmd.AddCommand(newPartitionElect(e), newPartitionHistory(e), newPartitionReassign(e), newPartitionThrottle(e))
 	return cmd
 }
 

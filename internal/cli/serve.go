@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry"
 )
@@ -142,7 +144,7 @@ func (n *node) announce() {
 		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "clients_are_told", addr)
 		conn, err := net.DialTimeout("tcp", addr, time.Second)
 		if err != nil {
-			n.logger.Warn("clients are told an address that cannot be reached from here; set advertised.listeners to one that clients can reach", "listener", endpoint.Name, "address", addr, "cause", err)
+			ledger.BrokerChange.Tell(n.logger, slog.LevelWarn, "clients are told an address that cannot be reached from here; set advertised.listeners to one that clients can reach", "listener", endpoint.Name, "address", addr, "cause", err)
 			continue
 		}
 		conn.Close()

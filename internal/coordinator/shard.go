@@ -26,6 +26,7 @@ type runner[S machine[R], R any] struct {
 	epoch     int32 // leader epoch under which the shard was loaded
 	deliver   func(shard.ReplyTo, shard.Response)
 	logger    *slog.Logger
+	notes     *slog.Logger // without the shard's own topic and partition: notes name others
 	now       func() time.Time
 
 	slots   chan struct{} // of shards that may load at once; shared
@@ -90,7 +91,7 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 	ctx, cancel := context.WithCancel(context.Background())
 	one := &runner[S, R]{
 		kind: &h.kind, id: partition, partition: p, epoch: epoch, deliver: h.deliver,
-		logger: h.logger.With("topic", h.kind.topic, "partition", partition), now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
+		logger: h.logger.With("topic", h.kind.topic, "partition", partition), notes: h.logger, now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
 		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx, done: make(chan struct{}),
 	}
 	go one.run(ctx)
@@ -364,6 +365,9 @@ func (r *runner[S, R]) arm(timer *time.Timer) {
 // absorb takes the effects of one event: records into the batch and into the
 // shard, replies to their callers now or with the batch.
 func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
+	for _, note := range fx.Notes {
+		note.Kind.Tell(r.notes, note.Level, note.Message, note.Args...)
+	}
 	if fx.Beside != nil {
 		r.beside(fx.Beside) // also when the write fails: the shard waits for the outcome
 	}

@@ -46,6 +46,8 @@ type classicGroup struct {
 	// lastSync is the leader's sync that counts: a second one overwrites the first, and 0 means none yet.
 	lastSync WriteID
 
+	rebalance rebalanceStory // while Preparing or Completing
+
 	held *held // what its members take is counted here
 }
 

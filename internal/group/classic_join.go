@@ -107,7 +107,7 @@ func (s *Shard) refuseForSize(now time.Time, g *classicGroup, j *join, fx *Effec
 	m, p := g.byID[j.req.MemberID], g.pending[j.req.MemberID]
 	switch {
 	case m != nil:
-		s.removeMember(g, m, fx)
+		s.removeMember(g, m, departure{cause: "the group is full"}, fx)
 	case p != nil:
 		s.removePending(g, p)
 	default:
@@ -183,6 +183,7 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 
 // rejoin begins a rebalance for a member whose join asks for one.
 func (s *Shard) rejoin(now time.Time, g *classicGroup, m *member, j *join, fx *Effects) {
+	g.rebalance.askedFor(withReason("a member joined again", j.req.Reason), m.actor())
 	m.update(j)
 	g.count(m)
 	m.parkJoin(j.to, fx)
@@ -219,6 +220,8 @@ func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx
 	m.update(j)
 	m.clientID, m.clientHost = j.client.ClientID, j.client.ClientHost
 	g.add(m)
+	noteJoined(fx, g.id, id, j.client, "it is new")
+	g.rebalance.askedFor("a member joined", m.actor())
 	m.parkJoin(j.to, fx)
 	s.setSession(g, m, now.Add(s.config.NewMemberJoinTimeout))
 	if g.state == PreparingRebalance {
@@ -245,6 +248,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 	m.answerSync(syncError(ErrFencedInstanceID), fx)
 	before, oldLeader := m.identity(), g.leader.id
 	g.rename(m, id)
+	noteJoined(fx, g.id, id, j.client, "a static member restarted")
 	m.isNew = false
 	m.update(j)
 	g.count(m)
@@ -269,6 +273,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		return
 	}
 	m.replacements = nil
+	g.rebalance.askedFor("a static member restarted", m.actor())
 	m.parkJoin(j.to, fx)
 	if g.state == PreparingRebalance {
 		s.completeIfAllJoined(now, g, fx)

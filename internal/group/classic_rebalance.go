@@ -11,6 +11,9 @@ func (s *Shard) prepareRebalance(now time.Time, g *classicGroup, fx *Effects) {
 	}
 	s.soft.timers.stop(&g.syncTimer)
 	g.lastSync = 0
+	if g.rebalance.began.IsZero() {
+		g.rebalance.began = now
+	}
 	g.initial, g.added = g.state == Empty, false
 	g.enter(now, PreparingRebalance)
 	switch {
@@ -60,9 +63,10 @@ func (s *Shard) joinPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 // places even if they did not come.
 func (s *Shard) completeJoin(now time.Time, g *classicGroup, fx *Effects) {
 	s.soft.timers.stop(&g.joinTimer)
+	timeout := g.rebalanceTimeout()
 	for _, m := range append([]*member(nil), g.members...) {
 		if !m.joining && m.instanceID == nil {
-			s.removeMember(g, m, fx)
+			s.removeMember(g, m, tooSlowTo("join again", timeout), fx)
 		}
 	}
 	if len(g.members) > 0 && !g.electJoined() {
@@ -74,6 +78,7 @@ func (s *Shard) completeJoin(now time.Time, g *classicGroup, fx *Effects) {
 	if len(g.members) == 0 {
 		g.protocol = nil
 		g.enter(now, Empty)
+		g.noteRebalanced(now, fx)
 		fx.Append(g.record(nil))
 		return
 	}
@@ -103,7 +108,9 @@ func (g *classicGroup) electJoined() bool {
 
 // removeMember takes a member out, and answers what it has parked. What that means for the group is the
 // caller's to say: memberGone, as a rule.
-func (s *Shard) removeMember(g *classicGroup, m *member, fx *Effects) {
+func (s *Shard) removeMember(g *classicGroup, m *member, why departure, fx *Effects) {
+	noteLeft(fx, g.id, m.id, m.actor(), m.rebalanceTimeout, why)
+	g.rebalance.askedFor("a member left", m.actor())
 	m.answerJoin(joinError(ErrUnknownMemberID, ""), fx)
 	m.answerSync(syncError(ErrUnknownMemberID), fx)
 	s.soft.timers.stop(&m.session)
@@ -139,6 +146,6 @@ func (s *Shard) sessionEnds(now time.Time, g *classicGroup, m *member, fx *Effec
 	if !m.isNew && m.parked() {
 		return
 	}
-	s.removeMember(g, m, fx)
+	s.removeMember(g, m, fellSilent(m.sessionTimeout), fx)
 	s.memberGone(now, g, fx)
 }

@@ -88,6 +88,7 @@ func (s *Shard) assign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroup
 			return
 		}
 		g.enter(now, Stable)
+		g.noteRebalanced(now, fx)
 		for _, m := range g.members {
 			m.assignment = given[m]
 			g.count(m)
@@ -104,7 +105,7 @@ func (s *Shard) assign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroup
 func (s *Shard) syncPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 	for _, m := range append([]*member(nil), g.members...) {
 		if !m.synced {
-			s.removeMember(g, m, fx)
+			s.removeMember(g, m, tooSlowTo("ask for its assignment", m.rebalanceTimeout), fx)
 		}
 	}
 	s.prepareRebalance(now, g, fx)

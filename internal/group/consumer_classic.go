@@ -337,7 +337,7 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 
 	clocks := s.clocksOf(g.id, b.id)
 	s.soft.timers.stop(&clocks.join)
-	s.startFence(now, &clocks.sync, g.id, b.id, millis(rebalance))
+	s.startFence(now, &clocks.sync, g.id, b.id, millis(rebalance), missedRebalance)
 	protocolType, protocol := consumerProtocolType, j.protocols[0].name
 	return &JoinReply{Generation: step.Epoch, ProtocolType: &protocolType, Protocol: &protocol, MemberID: b.id, Members: []JoinedMember{}}, nil
 }
@@ -416,7 +416,7 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 		return nil
 	}
 	if clocks := s.clocksOf(g.id, req.MemberID); !clocks.join.running() {
-		s.startFence(now, &clocks.join, g.id, req.MemberID, millis(m.RebalanceTimeoutMs))
+		s.startFence(now, &clocks.join, g.id, req.MemberID, millis(m.RebalanceTimeoutMs), missedRebalance)
 	}
 	return ErrRebalanceInProgress
 }
@@ -440,7 +440,7 @@ func (s *Shard) leaveConsumers(now time.Time, g *consumerGroup, members []kmsg.L
 		}
 	}
 	if gone != nil {
-		s.removeConsumers(now, g, gone, fx)
+		s.removeConsumers(now, g, gone, leftSaying(members[0].Reason), fx)
 	}
 	return left
 }

@@ -135,7 +135,7 @@ func (s *Shard) consumerLeaves(now time.Time, req *kmsg.ConsumerGroupHeartbeatRe
 		}
 		s.writeCurrent(now, g, req.MemberID, &ConsumerCurrentValue{Epoch: leavesForAWhile, PreviousEpoch: current.Epoch, State: memberStable, Assigned: kept.list()}, 0, fx)
 	} else {
-		s.removeConsumers(now, g, []string{req.MemberID}, fx)
+		s.removeConsumers(now, g, []string{req.MemberID}, leftSaying(nil), fx)
 	}
 	return &ConsumerHeartbeatReply{MemberID: req.MemberID, Epoch: req.MemberEpoch}, nil
 }
@@ -335,7 +335,11 @@ func (b *beat) update() error {
 		b.raise = true
 	}
 
+	if b.known == nil {
+		noteJoined(b.fx, b.g.id, b.id, b.client, "it is new")
+	}
 	if b.replaced != "" {
+		noteJoined(b.fx, b.g.id, b.id, b.client, "a static member restarted")
 		b.takePlace()
 	} else if b.known == nil || !sameMember(b.known, m) {
 		b.fx.Append(&ConsumerMemberRecord{Group: b.g.id, Member: b.id, Value: m})
@@ -398,6 +402,7 @@ func (b *beat) raiseEpoch() {
 	}
 	if b.raise {
 		b.epoch++
+		b.noteRaised()
 		b.fx.Append(&ConsumerGroupRecord{Group: b.g.id, Value: &ConsumerGroupValue{Epoch: b.epoch, MetadataHash: b.hash}})
 		if len(b.g.oldHash.Newest()) > 0 {
 			b.fx.Append(&ConsumerPartitionsRecord{Group: b.g.id})

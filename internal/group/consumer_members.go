@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -54,7 +55,7 @@ func (s *Shard) clocksOf(group, member string) *consumerClocks {
 }
 
 func (s *Shard) restartConsumerSession(now time.Time, group, member string, timeout time.Duration) {
-	s.startFence(now, &s.clocksOf(group, member).session, group, member, timeout)
+	s.startFence(now, &s.clocksOf(group, member).session, group, member, timeout, fellSilent)
 }
 
 // A nextExpiry is when the first session of a group ends, unless its member is heard of before.
@@ -111,15 +112,15 @@ func (s *Shard) startRebalanceClock(now time.Time, group, member string, epoch i
 			s.soft.timers.set(t, now.Add(timeout)) // in case that what it did, or its removal, is not committed
 		}
 		if late {
-			s.fenceConsumer(now, group, member, fx)
+			s.fenceConsumer(now, group, member, tooSlowTo("give up partitions", timeout), fx)
 		}
 	}
 	s.soft.timers.set(t, now.Add(timeout))
 }
 
 // startFence removes a member when a time has run out.
-func (s *Shard) startFence(now time.Time, t *timer, group, member string, after time.Duration) {
-	t.fire = func(s *Shard, now time.Time, fx *Effects) { s.fenceConsumer(now, group, member, fx) }
+func (s *Shard) startFence(now time.Time, t *timer, group, member string, after time.Duration, why func(time.Duration) departure) {
+	t.fire = func(s *Shard, now time.Time, fx *Effects) { s.fenceConsumer(now, group, member, why(after), fx) }
 	s.soft.timers.set(t, now.Add(after))
 }
 
@@ -174,7 +175,7 @@ func (s *Shard) startConsumerClocks(now time.Time, id string) {
 }
 
 // fenceConsumer removes a member that fell silent, or did not let go in time.
-func (s *Shard) fenceConsumer(now time.Time, group, member string, fx *Effects) {
+func (s *Shard) fenceConsumer(now time.Time, group, member string, why departure, fx *Effects) {
 	g := s.replicated.consumers[group]
 	m, ok := g.member(member)
 	if !ok && (g == nil || !g.members.Unsettled(member)) {
@@ -189,7 +190,7 @@ func (s *Shard) fenceConsumer(now time.Time, group, member string, fx *Effects) 
 	if !ok {
 		return
 	}
-	s.removeConsumers(now, g, []string{member}, fx)
+	s.removeConsumers(now, g, []string{member}, why, fx)
 }
 
 func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
@@ -202,7 +203,14 @@ func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
 // removeConsumers removes members: what they had is free. Their clocks run on, for the write may fail and they be there
 // again; one that runs out later finds nobody. If only members of the classic protocol are left, the group may
 // become a classic one.
-func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []string, fx *Effects) {
+func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []string, why departure, fx *Effects) {
+	actor := ""
+	for _, id := range members {
+		if m, ok := g.members.Get(id); ok {
+			actor = ledger.Client(m.ClientID, m.ClientHost)
+			noteLeft(fx, g.id, id, actor, millis(m.RebalanceTimeoutMs), why)
+		}
+	}
 	if s.downgrade(now, g, members, nil, fx) {
 		return
 	}
@@ -221,6 +229,7 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 		}
 	}
 	epoch, _ := g.groupEpoch()
+	noteGroupEpoch(fx, g.id, epoch+1, "a member left", actor)
 	left := len(g.members.Newest()) - len(members)
 	hash := int64(0)
 	if left > 0 {

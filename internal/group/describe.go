@@ -172,7 +172,7 @@ func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 		reply.Err = ErrNonEmptyGroup
 	default:
 		for _, tp := range s.partitionsOf(id) {
-			fx.Append(offsetTombstone(id, tp))
+			s.removeOffset(&fx, id, tp, "a client deleted the group (DeleteGroups)")
 		}
 		if g != nil {
 			s.removeGroup(g, &fx)

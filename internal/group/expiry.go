@@ -1,6 +1,7 @@
 package group
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
@@ -71,7 +72,11 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 			allGone = false
 			continue
 		}
-		fx.Append(offsetTombstone(id, tp))
+		cause := fmt.Sprintf("it expired: no member subscribed to the topic for offsets.retention.minutes (%v)", s.config.OffsetsRetention)
+		if entry.ExpireTimestamp >= 0 {
+			cause = "it expired after the retention time that its commit had asked for"
+		}
+		s.removeOffset(fx, id, tp, cause)
 	}
 	switch {
 	case !allGone:

@@ -27,7 +27,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 	}
 	g := s.group(now, req.Group)
 	if req.Version < 3 {
-		err := s.leave(g, req.MemberID, nil, &fx)
+		err := s.leave(g, req.MemberID, nil, nil, &fx)
 		fx.ReplyAfterCommit(to, &LeaveReply{Err: err})
 		if err == nil {
 			s.memberGone(now, g, &fx)
@@ -37,7 +37,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 	reply := &LeaveReply{Members: make([]LeftMember, len(req.Members))}
 	left := false
 	for i, m := range req.Members {
-		err := s.leave(g, m.MemberID, m.InstanceID, &fx)
+		err := s.leave(g, m.MemberID, m.InstanceID, m.Reason, &fx)
 		reply.Members[i] = LeftMember{MemberID: m.MemberID, InstanceID: m.InstanceID, Err: err}
 		left = left || err == nil
 	}
@@ -50,7 +50,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 
 // leave removes one member, or forgets a pending one. A static member may be removed by its instance id
 // alone: that is an administrator's doing, and fences nobody.
-func (s *Shard) leave(g *classicGroup, id string, instanceID *string, fx *Effects) error {
+func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx *Effects) error {
 	if g == nil {
 		return ErrUnknownMemberID
 	}
@@ -62,7 +62,7 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID *string, fx *Effect
 		if m == nil {
 			return ErrUnknownMemberID
 		}
-		s.removeMember(g, m, fx)
+		s.removeMember(g, m, departure{cause: withReason("an administrator removed it", reason)}, fx)
 		return nil
 	}
 	if p := g.pending[id]; p != nil {
@@ -73,6 +73,6 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID *string, fx *Effect
 	if err != nil {
 		return err
 	}
-	s.removeMember(g, m, fx)
+	s.removeMember(g, m, leftSaying(reason), fx)
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // A committer is who a commit says it comes from.
@@ -97,6 +99,7 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 			if err != nil {
 				continue
 			}
+			s.noteCommit(fx, c, TopicPartition{t.Topic, p.Partition}, value)
 			fx.Append(&OffsetCommitRecord{Group: c.group, Topic: t.Topic, Partition: p.Partition, Value: value})
 		}
 		reply.Topics[i] = CommittedTopic{t.Topic, t.TopicID, results}
@@ -302,7 +305,7 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 			tp := TopicPartition{t.Topic, p.Partition}
 			_, stored := s.replicated.offset(req.Group, tp)
 			if stored || s.replicated.isOpen(req.Group, tp) {
-				fx.Append(offsetTombstone(req.Group, tp))
+				s.removeOffset(&fx, req.Group, tp, "a client deleted it (OffsetDelete)")
 			}
 		}
 		reply.Topics[i] = CommittedTopic{Topic: t.Topic, Partitions: results}
@@ -356,7 +359,7 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 				entry.TopicID != [16]byte{} && !slices.Contains(ids, entry.TopicID) {
 				continue
 			}
-			fx.Append(offsetTombstone(group, tp))
+			s.removeOffset(&fx, group, tp, ledger.TopicDeleted)
 		}
 	}
 	return fx

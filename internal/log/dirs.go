@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -162,7 +163,7 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	}
 	for _, ld := range d.dirs {
 		if ld.offline != nil {
-			d.o.Logger.Error("log directory is offline", "dir", ld.path, "cause", ld.offline)
+			ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is offline", "dir", ld.path, "cause", ld.offline)
 		}
 	}
 	for range d.dirs {
@@ -346,7 +347,7 @@ func (d *Dirs) MarkOffline(path string, cause error) {
 	if !first {
 		return
 	}
-	d.o.Logger.Error("log directory is offline", "dir", path, "cause", cause)
+	ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is offline", "dir", path, "cause", cause)
 	for _, l := range d.everyLog() {
 		if d.dirOf(l) == ld {
 			l.MarkOffline(cause)

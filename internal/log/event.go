@@ -3,6 +3,8 @@ package log
 import (
 	"fmt"
 	"log/slog"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // EventKind is a kind of event in the life of a log that changes a position or loses something.
@@ -58,4 +60,19 @@ func (e Event) level() slog.Level {
 	default:
 		return slog.LevelInfo
 	}
+}
+
+// inLedger is what the event is in the cause ledger when it is told at level; no kind for the routine of a healthy log.
+func (e Event) inLedger(level slog.Level) (ledger.Kind, ledger.Cost) {
+	switch e.Kind {
+	case EventTruncated, EventStartedAt, EventRecovered:
+		return ledger.Truncation, ledger.Cost{Records: max(0, e.From-e.To), Bytes: e.Bytes}
+	case EventLogStartMoved:
+		return ledger.LogStart, ledger.Cost{Records: e.To - e.From}
+	case EventAppendTakenBack, EventLost, EventUncleanable:
+		if level > slog.LevelDebug {
+			return ledger.Disk, ledger.Cost{}
+		}
+	}
+	return "", ledger.Cost{}
 }

@@ -6,7 +6,6 @@
 package log
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -17,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -347,7 +347,11 @@ func (l *Log) event(e Event) {
 	if e.Kind == EventAppendTakenBack {
 		level, more = l.takenBackLine(level)
 	}
-	l.o.Logger.Log(context.Background(), level, e.Kind.String(), append([]any{"topic", e.Topic, "partition", e.Partition, "from", e.From, "to", e.To,
+	kind, cost := e.inLedger(level)
+	if cost != (ledger.Cost{}) {
+		more = append(more, "cost", cost)
+	}
+	kind.Tell(l.o.Logger, level, e.Kind.String(), append([]any{"topic", e.Topic, "partition", e.Partition, "from", e.From, "to", e.To,
 		"leaderEpoch", e.LeaderEpoch, "bytes", e.Bytes, "cause", e.Cause}, more...)...)
 	if l.o.OnEvent != nil {
 		l.o.OnEvent(e)

@@ -2,6 +2,8 @@ package log
 
 import (
 	"cmp"
+	"fmt"
+	"log/slog"
 	"math"
 	"path/filepath"
 	"slices"
@@ -9,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -219,15 +222,16 @@ func (d *Dirs) tellRoom(ld *logDir, before, level RoomLevel) {
 		}
 		what = append(what, "growing", names)
 	}
+	what = append(what, "cause", fmt.Sprintf("%d of %d MiB are free on its volume", r.Usable>>20, r.Total>>20))
 	switch level {
 	case RoomReserve:
-		d.o.Logger.Error("log directory is full: clients' writes are refused until there is room; reads, deletes and commits go on", what...)
+		ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is full: clients' writes are refused until there is room; reads, deletes and commits go on", what...)
 	case RoomSoft:
-		d.o.Logger.Warn("log directory is nearly full: retention runs now, producers are slowed down", what...)
+		ledger.Disk.Tell(d.o.Logger, slog.LevelWarn, "log directory is nearly full: retention runs now, producers are slowed down", what...)
 	case RoomFilling:
-		d.o.Logger.Warn("log directory fills: at this pace writes will be refused", what...)
+		ledger.Disk.Tell(d.o.Logger, slog.LevelWarn, "log directory fills: at this pace writes will be refused", what...)
 	default:
-		d.o.Logger.Info("log directory has room again", what...)
+		ledger.Disk.Tell(d.o.Logger, slog.LevelInfo, "log directory has room again", what...)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
@@ -413,7 +414,7 @@ func (s *storage) untilRoom(f func() error) error {
 			return err
 		}
 		if !told {
-			s.logger.Error("the disk is full: the metadata log waits until there is room", "dir", s.dir, "cause", err)
+			ledger.Disk.Tell(s.logger, slog.LevelError, "the disk is full: the metadata log waits until there is room", "dir", s.dir, "cause", err)
 		}
 	}
 }

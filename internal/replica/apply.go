@@ -80,7 +80,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	previous := m.applied
 	m.applied = img
 	m.image.Store(img)
-	tell := &storm{logger: m.o.Logger, events: m.events}
+	tell := &storm{logger: m.o.Logger, events: m.events, before: previous, after: img}
 	var changed []assignment
 	everything := delta == nil || previous == nil || delta.Base() != previous
 	if everything {
@@ -92,6 +92,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		}
 	} else {
 		changed = m.changedBy(img, delta, tell)
+		tell.witness(m.o.BrokerID, delta, changed)
 	}
 	m.dropMoved(changed, tell)
 	m.forgetUnopened(img)
@@ -233,8 +234,8 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 			if l.Recovering && (was.Kind != RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
 				tell.uncleanElection(is, pos)
 			}
-			tell.roleChange(was, is, pos.End, "metadata")
-			m.tellISR(was, is, "metadata")
+			tell.roleChange(was, is, pos.End, a)
+			m.tellISR(was, is)
 		}
 		return
 	}
@@ -242,7 +243,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 	if !changed {
 		return
 	}
-	tell.roleChange(was, is, p.Positions().End, "metadata")
+	tell.roleChange(was, is, p.Positions().End, a)
 	if start.Truncate {
 		// No epoch is known: what lies above the high watermark cannot be compared with the leader's.
 		if err := p.log().TruncateTo(start.FetchOffset, "no leader epoch is known"); err != nil {
@@ -483,7 +484,7 @@ func (m *Manager) sendISR(p *Partition, change AlterPartition) {
 		was, is, reaction := p.alterPartitionDone(change, outcome, returned)
 		switch reaction {
 		case AlterAdopted:
-			m.tellISR(was, is, "AlterPartition")
+			m.tellISR(was, is)
 		case AlterRetry:
 			time.AfterFunc(AlterPartitionRetry, func() {
 				select {

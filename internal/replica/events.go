@@ -9,7 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // Events counts each change of a role, of an in-sync set and of a log's positions. The log lines are written where the
@@ -88,9 +90,9 @@ func (e *Events) offsetsCut(pos Positions, to int64) {
 // lost shows where the others cut their logs.
 func (s *storm) uncleanElection(is *Role, pos Positions) {
 	s.events.unclean.Add(1)
-	s.logger.Warn("unclean leader election: records that this replica does not have are lost", "topic", is.Topic, "partition", is.Partition,
+	ledger.UncleanElection.Tell(s.logger, slog.LevelWarn, "unclean leader election: records that this replica does not have are lost", "topic", is.Topic, "partition", is.Partition,
 		"leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "highWatermark", pos.HighWatermark, "endOffset", pos.End,
-		"isr", is.ISR, "replicas", is.Replicas, "cause", "no replica that was in sync is there")
+		"isr", is.ISR, "replicas", is.Replicas, "cause", "no replica that was in sync is there", "actor", "controller")
 }
 
 // applyLines is how many changes of one Apply are each told in full at info, fullLines how many requests in one second
@@ -102,15 +104,16 @@ const (
 
 // storm tells the role changes of one Apply.
 type storm struct {
-	logger *slog.Logger
-	events *Events
-	told   int
-	more   map[RoleKind]int
-	drops  int
+	logger        *slog.Logger
+	events        *Events
+	before, after *metadata.Image // before is nil for the first
+	told          int
+	more          map[RoleKind]int
+	drops         int
 }
 
 // roleChange tells one change: what the partition was, what it is, and why.
-func (s *storm) roleChange(was, is *Role, end int64, cause string) {
+func (s *storm) roleChange(was, is *Role, end int64, a assignment) {
 	if was.Kind == is.Kind && was.Leader == is.Leader && was.LeaderEpoch == is.LeaderEpoch {
 		return
 	}
@@ -123,9 +126,13 @@ func (s *storm) roleChange(was, is *Role, end int64, cause string) {
 		}
 		s.more[is.Kind]++
 	}
-	s.logger.Log(context.Background(), level, "leader change", "topic", is.Topic, "partition", is.Partition, "role", is.Kind.String(),
+	var kind ledger.Kind
+	if is.Kind == RoleLeader { // every replica has the line; one event is enough, from who knows where the epoch starts
+		kind = ledger.Election
+	}
+	kind.Tell(s.logger, level, "leader change", "topic", is.Topic, "partition", is.Partition, "role", is.Kind.String(),
 		"fromLeader", was.Leader, "toLeader", is.Leader, "fromEpoch", was.LeaderEpoch, "leaderEpoch", is.LeaderEpoch,
-		"partitionEpoch", is.PartitionEpoch, "endOffset", end, "isr", is.ISR, "cause", cause)
+		"partitionEpoch", is.PartitionEpoch, "endOffset", end, "isr", is.ISR, "cause", electionCause(s.before, s.after, a), "actor", "controller")
 }
 
 // dropped tells that a replica was removed from here.
@@ -200,7 +207,7 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 }
 
 // tellISR tells and counts one committed change of the in-sync set of a partition that this broker leads.
-func (m *Manager) tellISR(was, is *Role, cause string) {
+func (m *Manager) tellISR(was, is *Role) {
 	if was.Kind != RoleLeader || slices.Equal(was.ISR, is.ISR) {
 		return
 	}
@@ -213,8 +220,8 @@ func (m *Manager) tellISR(was, is *Role, cause string) {
 	if !full {
 		level = slog.LevelDebug
 	}
-	m.o.Logger.Log(context.Background(), level, "isr change", "topic", is.Topic, "partition", is.Partition, "from", was.ISR,
-		"to", is.ISR, "leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "cause", cause)
+	ledger.ISRChange.Tell(m.o.Logger, level, "isr change", "topic", is.Topic, "partition", is.Partition, "from", was.ISR,
+		"to", is.ISR, "leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "cause", isrCause(m.image.Load(), was, is))
 }
 
 // FollowEvent is what a follower made of its leader's answer for one partition: the step it took, with the error that it

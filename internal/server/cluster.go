@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // Endpoint types of DescribeCluster.
@@ -15,7 +16,7 @@ const (
 	controllerEndpoints int8 = 2
 )
 
-// describeCluster lists brokers. v1 endpoint type. v2 fenced brokers.
+// describeCluster lists brokers. v1 endpoint type. v2 fenced brokers. Ours: the cause ledger, see wire.TagLedger.
 func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
@@ -27,6 +28,13 @@ func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest
 		}
 		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
 		return resp
+	}
+	if asked := wire.LedgerField(&req.UnknownTags); asked != nil {
+		page, err := a.readLedger(r, asked)
+		if resp.ErrorCode = errorCode(err); err != nil {
+			return resp
+		}
+		resp.UnknownTags.Set(wire.TagLedger, page)
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID

@@ -157,6 +157,7 @@ func (a *ControllerAPI) Handlers() []Handler {
 }
 
 func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
+	before := a.host.Committed()
 	resp, err := handle(a, r)
 	if errors.Is(err, errUnknownElement) {
 		return CloseConnection(err)
@@ -164,6 +165,7 @@ func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
 	if err != nil {
 		resp = failedResponse(r.Msg, err)
 	}
+	r.tellChanges(before, resp)
 	answer := Reply(resp)
 	if throttled, ok := resp.(kmsg.ThrottleResponse); ok {
 		wait, _ := throttled.Throttle()

@@ -137,6 +137,9 @@ func (a *brokerAPI) fetchResponse(r *Request, req *kmsg.FetchRequest, resp *wire
 			p.ErrorCode = errorCode(err)
 		} else {
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
+			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 {
+				a.tellOutOfRange(r, result.Partitions[next].Err)
+			}
 			next++
 		}
 		seen := fetched{

@@ -59,9 +59,14 @@ func mutationThrottle(r *Request, answer []byte) time.Duration {
 func (a *brokerAPI) askController(r *Request, frame []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 	defer cancel()
-	return a.Broker.Forward(ctx, broker.Forwarded{
+	before := a.image()
+	answer, err := a.Broker.Forward(ctx, broker.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	})
+	if err == nil {
+		r.tellForwarded(before, answer)
+	}
+	return answer, err
 }
 
 // notForwarded answers a request that no controller took, in the request's own form.

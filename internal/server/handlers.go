@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
@@ -27,6 +28,7 @@ type Node struct {
 	Groups    *coordinator.Runtime
 	Txns      *coordinator.Transactions
 	Txn       *broker.TxnChannel
+	Ledger    *ledger.Ledger
 	Logger    *slog.Logger
 	LogLevel  *slog.LevelVar   // of Logger, as DescribeConfigs shows and AlterConfigs changes it; nil: one that nothing follows
 	Now       func() time.Time // nil: time.Now
@@ -154,7 +156,7 @@ type brokerAPI struct {
 func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 
 // internalTopics are those that clients may read but not write.
-var internalTopics = map[string]bool{coordinator.GroupTopic: true, coordinator.TransactionTopic: true, shareTopic: true}
+var internalTopics = map[string]bool{coordinator.GroupTopic: true, coordinator.TransactionTopic: true, shareTopic: true, ledger.Topic: true}
 
 const (
 	shareTopic    = "__share_group_state"

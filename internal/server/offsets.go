@@ -143,5 +143,6 @@ func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *k
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
+	r.tellChanges(image, resp)
 	return resp
 }

@@ -8,15 +8,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 )
-
-// adminClientID is the client id whose writes to internal topics are let through,
-// as Kafka does for its own tools.
-const adminClientID = "__admin_client"
 
 // produceSlot ties one partition of a Produce request to where its result is.
 type produceSlot struct {
@@ -141,7 +138,7 @@ func (a *brokerAPI) admitPartition(r *Request, req *kmsg.ProduceRequest, topic s
 		return kerr.UnsupportedCompressionType
 	case req.Acks < -1 || req.Acks > 1:
 		return kerr.InvalidRequiredAcks
-	case internalTopics[topic] && r.ClientID != adminClientID:
+	case internalTopics[topic] && r.ClientID != broker.AdminClientID:
 		return kerr.InvalidTopicException
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -97,6 +98,20 @@ func (t *topicCreation) internal(name string) {
 		set("unclean.leader.election.enable", "false")
 		set("min.insync.replicas", t.config.String("transaction.state.log.min.isr"))
 		set("segment.bytes", t.config.String("transaction.state.log.segment.bytes"))
+	case ledger.Topic:
+		if !t.config.Bool("ledger.topic.enable") {
+			return
+		}
+		// As many replicas as committed offsets have: it asks nothing of a cluster that groups do not ask already.
+		topic.NumPartitions, topic.ReplicationFactor = 1, int16(t.config.Int("offsets.topic.replication.factor"))
+		set("cleanup.policy", "delete")
+		set("retention.ms", "2592000000") // 30 days: well beyond the expiry of offsets, which it is to explain
+		set("retention.bytes", "16777216")
+		set("segment.bytes", "4194304")
+		set("max.message.bytes", "1048588")
+		set("message.timestamp.type", "LogAppendTime") // events may have waited for long, and hold their own time
+		// It is needed most when replicas are missing.
+		set("min.insync.replicas", "1")
 	default:
 		return // the coordinators of the others are not here yet
 	}

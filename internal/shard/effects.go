@@ -3,6 +3,8 @@ package shard
 import (
 	"context"
 	"errors"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // Errors of every coordinator, under Kafka's names.
@@ -53,6 +55,8 @@ type Effects[R any] struct {
 	// Beside, unless nil, is work that takes long and touches nothing of the shard: it is to be done on another
 	// goroutine, and its outcome given to the shard as an event. When ctx ends it returns soon, with what it has by then.
 	Beside func(ctx context.Context) any
+	// Notes are what the shard has decided, for the cause ledger. They do not wait for the records to be committed.
+	Notes []ledger.Note
 }
 
 // Append adds records.

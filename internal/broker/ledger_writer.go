@@ -1,0 +1,96 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/record"
+)
+
+// AdminClientID is the client id whose writes to internal topics are let through, as Kafka does for its own tools.
+const AdminClientID = "__admin_client"
+
+const (
+	ledgerInterval = time.Second     // between two writes; what a kill can take
+	ledgerTimeout  = 5 * time.Second // for one write
+	ledgerFarewell = time.Second     // for the last, which holds a stop up
+	ledgerBatch    = 64              // events in one write: below max.message.bytes whatever they hold
+	// ledgerTopicAfter is how long a broker runs before it asks for the topic, if no reader has. A cluster that lives
+	// for one test run never has it.
+	ledgerTopicAfter = time.Hour
+)
+
+// RetainLedger copies the events of l to the ledger's topic until ctx ends, and then once more. It writes as a producer
+// does, over the listener by which brokers reach each other. While the topic is missing or cannot be written, events
+// wait in their rings; a write that is repeated may store them twice, which readers see by their ids. createTopic asks
+// for the topic and does not wait.
+func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener string, createTopic func()) {
+	leaders := newPeers(b, listener, AdminClientID)
+	defer leaders.close()
+	var last ledger.ID
+	flush := func(ctx context.Context, timeout time.Duration) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		for {
+			topic, ok := b.Image().Topic(ledger.Topic)
+			if !ok {
+				return
+			}
+			page := l.Read(time.Now(), last, ledgerBatch)
+			partition, ok := topic.Partition(0)
+			if !ok || len(page.Events) == 0 {
+				return
+			}
+			if err := produceEvents(ctx, leaders, partition.Leader, topic.ID, page.Events); err != nil {
+				b.opts.Logger.Debug("events stay in memory for now", "topic", ledger.Topic, "cause", err)
+				return
+			}
+			last = page.Last
+			l.Retained(last)
+		}
+	}
+	write, create := time.NewTicker(ledgerInterval), time.NewTicker(ledgerTopicAfter)
+	defer write.Stop()
+	defer create.Stop()
+	for {
+		select {
+		case <-write.C:
+			flush(ctx, ledgerTimeout)
+		case <-create.C:
+			createTopic()
+		case <-ctx.Done():
+			flush(context.WithoutCancel(ctx), ledgerFarewell)
+			return
+		}
+	}
+}
+
+func produceEvents(ctx context.Context, leaders *peers, leader int32, topic [16]byte, events []*ledger.Event) error {
+	batch := record.NewBuilder(record.BuilderOptions{})
+	for _, e := range events {
+		value, err := json.Marshal(e)
+		if err != nil {
+			return err
+		}
+		if err := batch.Append(e.Time.UnixMilli(), nil, value, nil); err != nil {
+			return err
+		}
+	}
+	req := kmsg.NewPtrProduceRequest()
+	req.Acks, req.TimeoutMillis = -1, int32(ledgerTimeout.Milliseconds())
+	req.Topics = []kmsg.ProduceRequestTopic{{Topic: ledger.Topic, TopicID: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: batch.Bytes()}}}}
+	resp, err := leaders.do(ctx, leader, req, 0)
+	if err != nil {
+		return err
+	}
+	topics := resp.(*kmsg.ProduceResponse).Topics
+	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
+		return kerr.UnknownServerError
+	}
+	return kerr.ErrorForCode(topics[0].Partitions[0].ErrorCode)
+}

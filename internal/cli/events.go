@@ -1,0 +1,229 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/ledger"
+)
+
+// followInterval is how often --follow asks for what is new.
+const followInterval = 500 * time.Millisecond
+
+type eventsOptions struct {
+	kinds                      []string
+	topic, group               string
+	partition, node            int32 // -1: any
+	since                      time.Duration
+	last                       int
+	warnings, internal, follow bool
+}
+
+func newEvents(e *env) *cobra.Command {
+	var o eventsOptions
+	var kinds []string
+	for _, kind := range ledger.Kinds() {
+		kinds = append(kinds, string(kind))
+	}
+	cmd := &cobra.Command{
+		Use:   "events",
+		Short: "Show what happened in the cluster, why, who did it and what it cost",
+		Long: `Show what happened in the cluster, why, who did it and what it cost: elections, changes
+of in-sync replicas, truncations, retention, rebalances, offsets out of range, commits
+without an epoch, changed settings, disks that fill. Oldest first, times in UTC; a !
+marks a warning. With --output json each event is one line.
+
+Events are read from the brokers' memory and from the topic ` + ledger.Topic + `, which the
+first reader has created. They can be read with a full disk and without a controller.`,
+		Example: `  stele events --since 1h
+  stele events --group billing --follow
+  stele events --topic orders --partition 3 --kind election,truncation
+  stele events --warnings --output json`,
+		Args:              cobra.NoArgs,
+		ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			for _, kind := range o.kinds {
+				if !slices.Contains(kinds, kind) {
+					return usagef("--kind %s: use %s", kind, strings.Join(kinds, ", "))
+				}
+			}
+			switch {
+			case o.partition >= 0 && o.topic == "":
+				return usagef("--partition %d: name its topic with --topic", o.partition)
+			case o.since < 0 || o.last < 0:
+				return usagef("--since and --last cannot be negative: write --since 1h or --last 20")
+			}
+			client, d, err := e.connect(cmd.Flags())
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			if err := e.events(cmd.Context(), newLedgerReader(client), o); err != nil {
+				return d.explain(err)
+			}
+			return nil
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringSliceVarP(&o.kinds, "kind", "k", nil, "only these kinds: "+strings.Join(kinds, ", "))
+	flags.StringVarP(&o.topic, "topic", "t", "", "only events of this topic")
+	flags.Int32VarP(&o.partition, "partition", "p", -1, "only events of this partition, and of its topic as a whole")
+	flags.StringVarP(&o.group, "group", "g", "", "only events of this group")
+	flags.Int32Var(&o.node, "node", -1, "only events that this node recorded")
+	flags.DurationVar(&o.since, "since", 0, "only events that are not older, such as 30m")
+	flags.IntVarP(&o.last, "last", "n", 100, "only so many of the newest; 0 for all")
+	flags.BoolVar(&o.warnings, "warnings", false, "only events in which something was lost, or is about to be")
+	flags.BoolVar(&o.internal, "internal", false, "also the routine events of topics whose names begin with __")
+	flags.BoolVarP(&o.follow, "follow", "f", false, "go on showing events as they happen")
+	_ = cmd.RegisterFlagCompletionFunc("kind", cobra.FixedCompletions(kinds, cobra.ShellCompDirectiveNoFileComp))
+	return cmd
+}
+
+func (o eventsOptions) leavesOut(e *ledger.Event) bool {
+	return len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind)) ||
+		o.topic != "" && e.Topic != o.topic ||
+		o.partition >= 0 && !concerns(e, topicPartition{o.topic, o.partition}) ||
+		o.group != "" && e.Group != o.group ||
+		o.node >= 0 && e.Node != o.node ||
+		o.since > 0 && time.Since(e.Time) > o.since ||
+		o.warnings && !e.Warning ||
+		o.topic == "" && !o.internal && !e.Warning && strings.HasPrefix(e.Topic, "__")
+}
+
+// concerns says whether an event is about a partition, or about its whole topic.
+func concerns(e *ledger.Event, at topicPartition) bool {
+	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
+}
+
+func (e *env) events(ctx context.Context, reader *ledgerReader, o eventsOptions) error {
+	events, gaps, err := reader.next(ctx)
+	if err != nil {
+		return err
+	}
+	if events = slices.DeleteFunc(events, o.leavesOut); o.last > 0 && len(events) > o.last {
+		gaps = append(gaps, fmt.Sprintf("these are the last %d of %d events; --last 0 shows all", o.last, len(events)))
+		events = events[len(events)-o.last:]
+	}
+	if len(events) == 0 && !o.follow {
+		e.say("no such events")
+	}
+	var told []string
+	for {
+		if err := e.showEvents("", events); err != nil {
+			return err
+		}
+		for _, gap := range gaps {
+			if !slices.Contains(told, gap) {
+				fmt.Fprintln(e.err, "stele: note:", gap)
+			}
+		}
+		if told = gaps; !o.follow {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(followInterval):
+			events, gaps = reader.evidence(ctx) // brokers come and go while it follows
+			events = slices.DeleteFunc(events, o.leavesOut)
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// showEvents prints each event as one line, so that grep and jq can take them as they come.
+func (e *env) showEvents(indent string, events []*ledger.Event) (err error) {
+	for _, event := range events {
+		if e.output == "json" {
+			err = json.NewEncoder(e.out).Encode(event)
+		} else {
+			_, err = fmt.Fprintln(e.out, indent+eventLine(event))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func eventLine(e *ledger.Event) string {
+	mark, text := " ", e.Message
+	if e.Warning {
+		mark = "!"
+	}
+	if e.Partition >= 0 {
+		text = fmt.Sprintf("%s-%d: %s", e.Topic, e.Partition, text)
+	} else if e.Topic != "" {
+		text = e.Topic + ": " + text
+	}
+	if e.Group != "" {
+		text = "group " + e.Group + ": " + text
+	}
+	if e.Coalesced > 0 {
+		text += fmt.Sprintf(" (%s)", plural(int(e.Coalesced), "time"))
+	}
+	if e.Cause != "" {
+		text += "; cause: " + e.Cause
+	}
+	if e.Actor != fmt.Sprint("node ", e.Node) {
+		text += "; by " + e.Actor
+	}
+	if e.Cost != (ledger.Cost{}) {
+		text += "; cost: " + e.Cost.String()
+	}
+	var details []string
+	for _, name := range slices.Sorted(maps.Keys(e.Details)) {
+		details = append(details, name+"="+e.Details[name])
+	}
+	if details != nil {
+		text += " (" + strings.Join(details, " ") + ")"
+	}
+	return fmt.Sprintf("%s node %d %s %-17s %s", timeText(&e.Time), e.Node, mark, e.Kind, oneLine(text))
+}
+
+// oneLine keeps what clients have named from breaking lines or steering the terminal.
+func oneLine(text string) string {
+	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
+}
+
+func timeText(t *time.Time) string {
+	if t == nil {
+		return "-"
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+// numberIn is a detail of an event that is an offset, an epoch or an id; -1 when it has none of that name.
+func numberIn(e *ledger.Event, name string) int64 { return parseOr(e.Details[name], -1) }
+
+// lastEvent is the newest event that matches, or nil.
+func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
+	for _, e := range slices.Backward(events) {
+		if matches(e) {
+			return e
+		}
+	}
+	return nil
+}
+
+// eventsOfLog are the events of a partition since its topic was last deleted: earlier offsets are another log's.
+func eventsOfLog(events []*ledger.Event, at topicPartition) []*ledger.Event {
+	of := []*ledger.Event{}
+	for _, e := range events {
+		if concerns(e, at) {
+			if of = append(of, e); e.Message == ledger.TopicDeleted {
+				of = append(of[:0], e)
+			}
+		}
+	}
+	return of
+}

@@ -1,0 +1,176 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// ledgerPatience is how long a broker that does not answer may hold up what the others have to tell.
+const ledgerPatience = 5 * time.Second
+
+var errNoLedger = errors.New("it keeps no events, as Apache Kafka does not; look into its log")
+
+// ledgerReader reads a cluster's events from both places where they are: the rings of the brokers that answer, and the
+// topic, which also has those of processes that have ended. Either is enough.
+type ledgerReader struct {
+	client  *kgo.Client
+	rings   map[int32]ledger.ID // how far each broker's was read
+	topicID [16]byte
+	offset  int64             // how far the topic was
+	given   map[string]int64  // the last sequence that was returned, by incarnation
+	groupOf map[string]string // by actor; "" for one that was seen in several groups
+}
+
+func newLedgerReader(client *kgo.Client) *ledgerReader {
+	return &ledgerReader{client: client, rings: map[int32]ledger.ID{}, given: map[string]int64{}, groupOf: map[string]string{}}
+}
+
+// next returns the events that it has not returned before, oldest first, and in words what may be missing among them.
+// It fails when nothing could be read.
+func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps []string, err error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
+	cluster, err := req.RequestWith(ctx, r.client)
+	if err != nil {
+		return nil, nil, failed("read events", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, ledgerPatience)
+	defer cancel()
+	pages, errs := make([]ledger.Page, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
+	var all sync.WaitGroup
+	for i, b := range cluster.Brokers {
+		all.Go(func() { pages[i], errs[i] = r.readRing(ctx, b.NodeID) })
+	}
+	if t := cluster.Topics; len(t) == 1 && t[0].ErrorCode == 0 && len(t[0].Partitions) > 0 {
+		if events, err = r.readTopic(ctx, &t[0]); err != nil {
+			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v", ledger.Topic, err))
+		}
+	}
+	all.Wait()
+	for i, b := range cluster.Brokers {
+		events, r.rings[b.NodeID] = append(events, pages[i].Events...), pages[i].Last
+		if errs[i] != nil {
+			errs[i] = failed(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
+			gaps = append(gaps, errs[i].Error())
+		} else if pages[i].Lost > 0 {
+			gaps = append(gaps, fmt.Sprintf("broker %d had more events than it could keep: %d are lost", b.NodeID, pages[i].Lost))
+		}
+	}
+	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
+		return nil, nil, errs[0]
+	}
+	slices.Sort(gaps)
+	return r.merge(events), gaps, nil
+}
+
+// merge puts events in order, drops those that were seen already, and names the group of a fetch that was out of range
+// where its client is known as a member of just one.
+func (r *ledgerReader) merge(events []*ledger.Event) []*ledger.Event {
+	slices.SortFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	var fresh []*ledger.Event
+	for _, e := range events {
+		if e.Sequence <= r.given[e.Incarnation] {
+			continue
+		}
+		fresh, r.given[e.Incarnation] = append(fresh, e), e.Sequence
+		if e.Kind == ledger.MemberJoined {
+			if group, known := r.groupOf[e.Actor]; !known {
+				r.groupOf[e.Actor] = e.Group
+			} else if group != e.Group {
+				r.groupOf[e.Actor] = ""
+			}
+		}
+	}
+	for _, e := range fresh {
+		if e.Kind == ledger.OutOfRange {
+			e.Group = r.groupOf[e.Actor]
+		}
+	}
+	slices.SortStableFunc(fresh, func(a, b *ledger.Event) int { return a.Time.Compare(b.Time) })
+	return fresh
+}
+
+// readRing returns what is new in a broker's memory; with an error, as far as it came.
+func (r *ledgerReader) readRing(ctx context.Context, broker int32) (ledger.Page, error) {
+	read := ledger.Page{Last: r.rings[broker], More: true}
+	for read.More {
+		after, _ := json.Marshal(read.Last) // a string and a number
+		req := kmsg.NewPtrDescribeClusterRequest()
+		req.UnknownTags.Set(wire.TagLedger, after)
+		resp, err := req.RequestWith(ctx, r.client.Broker(int(broker)))
+		if err != nil {
+			return read, err
+		}
+		field := wire.LedgerField(&resp.UnknownTags)
+		if field == nil {
+			return read, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoLedger)
+		}
+		var page ledger.Page
+		if err := json.Unmarshal(field, &page); err != nil {
+			return read, err
+		}
+		page.Events = append(read.Events, page.Events...)
+		read = page
+	}
+	return read, nil
+}
+
+// readTopic returns what is new in the topic; with an error, as far as it came.
+func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
+	at := topicIDPartition{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
+	if at.leader < 0 {
+		return nil, kerr.LeaderNotAvailable
+	}
+	if r.topicID != t.TopicID {
+		if r.offset, err = at.logStart(ctx, r.client); err != nil {
+			return nil, err
+		}
+		r.topicID = t.TopicID
+	}
+	for from := int64(-1); from < r.offset; {
+		from = r.offset
+		batches, err := at.fetch(ctx, r.client, from, 4<<20)
+		if err != nil {
+			r.topicID = [16]byte{} // the next look begins at the log start, wherever that is by then
+			return events, err
+		}
+		for b, err := range record.Batches(batches) {
+			if err != nil {
+				break // an answer may end in the middle of a batch
+			}
+			for rec, err := range b.Records(record.Limits{}) {
+				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil {
+					events = append(events, e)
+				}
+			}
+			r.offset = b.NextOffset()
+		}
+	}
+	return events, nil
+}
+
+// evidence is next for a command that has more to say than events: a ledger that cannot be read is only a gap.
+func (r *ledgerReader) evidence(ctx context.Context) (events []*ledger.Event, gaps []string) {
+	events, gaps, err := r.next(ctx)
+	switch {
+	case errors.Is(err, errNoLedger):
+		gaps = []string{"these brokers keep no events: this is what Kafka's APIs tell"}
+	case err != nil:
+		gaps = []string{err.Error()}
+	}
+	return events, gaps
+}

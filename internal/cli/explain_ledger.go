@@ -1,0 +1,207 @@
+package cli
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
+)
+
+// What the cause ledger adds to `group explain`: the APIs say how things stand, events say how that came about.
+
+// remark is something that happened to a group and that its offsets do not show, or not any more.
+type remark struct {
+	Time   time.Time `json:"time"`
+	What   string    `json:"what"`
+	Advice string    `json:"advice"`
+}
+
+// eventsShown is how many events are printed below a table; JSON has all.
+const eventsShown = 20
+
+// addRemoved adds the partitions whose committed offsets were removed: without them an expired group is no group at all.
+func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {
+	listed, gone := map[topicPartition]bool{}, len(x.Partitions) == 0
+	for _, p := range x.Partitions {
+		listed[topicPartition{p.Topic, p.Partition}] = true
+	}
+	for _, e := range events {
+		if at := (topicPartition{e.Topic, e.Partition}); e.Kind == ledger.OffsetRemoved && e.Group == x.Group && !listed[at] && (gone || e.Time.After(since)) {
+			x.Partitions, listed[at] = append(x.Partitions, newPartitionExplanation(at, -1, -1, "")), true
+		}
+	}
+}
+
+// consult picks the events that bear on the group. Those before since count only as causes of how a partition stands.
+func (x *explanation) consult(events []*ledger.Event, since time.Time) {
+	clients, read := map[string]bool{}, map[topicPartition]bool{}
+	for _, m := range x.Members {
+		clients[ledger.Client(m.ClientID, m.Host)] = true
+	}
+	for _, p := range x.Partitions {
+		read[topicPartition{p.Topic, p.Partition}], read[topicPartition{p.Topic, -1}] = true, true
+	}
+	x.Events, x.Remarks = []*ledger.Event{}, []remark{}
+	byTopic := map[string][]*ledger.Event{}
+	for _, e := range events {
+		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange)
+		if e.Group != x.Group && (e.Group != "" || !ofNode && !read[topicPartition{e.Topic, e.Partition}]) {
+			continue
+		}
+		if e.Kind == ledger.MemberJoined {
+			clients[e.Actor] = true
+		}
+		byTopic[e.Topic] = append(byTopic[e.Topic], e)
+		if e.Time.After(since) {
+			x.Events = append(x.Events, e)
+		}
+	}
+	for i := range x.Partitions {
+		p := &x.Partitions[i]
+		at := topicPartition{p.Topic, p.Partition}
+		p.events = eventsOfLog(byTopic[p.Topic], at)
+		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool { return e.Kind == ledger.OffsetRemoved && concerns(e, at) })
+		x.remarkOnJumps(p, clients)
+	}
+	x.remarkOnMembers()
+	x.remarkOnDisks()
+	x.Remarks = slices.DeleteFunc(x.Remarks, func(r remark) bool { return r.Time.Before(since) })
+	slices.SortStableFunc(x.Remarks, func(a, b remark) int { return a.Time.Compare(b.Time) })
+}
+
+func (x *explanation) remark(e *ledger.Event, advice, format string, args ...any) {
+	x.Remarks = append(x.Remarks, remark{e.Time, oneLine(fmt.Sprintf(format, args...)), advice})
+}
+
+func (p *partitionExplanation) last(kind ledger.Kind) *ledger.Event {
+	return lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == kind })
+}
+
+// remarkOnJumps tells the jumps that are over: whoever is paged comes after the consumer has reset and committed again.
+func (x *explanation) remarkOnJumps(p *partitionExplanation, clients map[string]bool) {
+	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
+	if e := lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == ledger.OutOfRange && clients[e.Actor] }); e != nil {
+		offset := numberIn(e, "offset")
+		why, advice := p.whoCut(offset), "commit with leader epochs: a consumer then goes on where the log was cut, and does not reset"
+		if offset < numberIn(e, "logStart") {
+			why, advice = p.whoDeleted(offset), "keep records for longer than consumers may be away; auto.offset.reset=none makes this an error instead of a jump"
+		}
+		x.remark(e, advice, "%s: %s asked for offset %d when the log was [%s, %s), so auto.offset.reset decided where it went on%s",
+			name, e.Actor, offset, e.Details["logStart"], e.Details["logEnd"], why)
+	}
+	if e := p.last(ledger.CommitMovedBack); e != nil {
+		x.remark(e, "unless a reset or a truncation came just before, look for a seek in the program, or somebody's reset-offsets",
+			"%s: %s moved the committed offset back from %s to %s", name, e.Actor, e.Details["from"], e.Details["to"])
+	}
+	if e := p.last(ledger.UncleanElection); e != nil {
+		x.remark(e, fmt.Sprintf("stele partition history %s %d; with unclean.leader.election.enable=false a partition waits for a replica that is in sync", p.Topic, p.Partition),
+			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %s on is lost, and those offsets are used again", name, e.Node, e.Details["endOffset"])
+	}
+	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
+		x.remark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %s was removed: %s", name, e.Details["offset"], e.Cause)
+	}
+}
+
+// remarkOnMembers tells of members that did not leave because they were done. Clients word their reasons as they
+// like; Java's, librdkafka's and ours all speak of polling when that is why.
+func (x *explanation) remarkOnMembers() {
+	for _, trouble := range []struct{ word, what, advice string }{
+		{"poll", "polled too slowly", "handling one poll's records takes longer than max.poll.interval.ms: raise that, or lower max.poll.records; what was not committed is consumed again"},
+		{"no heartbeat", "fell silent", "look for a crash, a long pause or a network fault on that host; what was not committed is consumed again"},
+	} {
+		left := slices.DeleteFunc(slices.Clone(x.Events), func(e *ledger.Event) bool {
+			return e.Kind != ledger.MemberLeft || !strings.Contains(e.Cause, trouble.word)
+		})
+		if len(left) > 0 {
+			e := left[len(left)-1]
+			x.remark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s", plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
+		}
+	}
+}
+
+// remarkOnDisks tells of log directories whose last word was a warning.
+func (x *explanation) remarkOnDisks() {
+	seen := map[string]bool{}
+	for _, e := range slices.Backward(x.Events) {
+		where := fmt.Sprintf("%s on node %d", e.Details["dir"], e.Node)
+		if e.Kind != ledger.Disk || e.Details["dir"] == "" || seen[where] {
+			continue
+		}
+		if seen[where] = true; e.Warning {
+			x.remark(e, "stele cluster log-dirs shows its state and what takes the room", "%s: %s (%s)", where, e.Message, e.Cause)
+		}
+	}
+}
+
+// whoDeleted is the end of a sentence that says what took an offset from the start of the log; "" if that is not known.
+func (p *partitionExplanation) whoDeleted(offset int64) string {
+	for _, e := range p.events { // the first is the leader's, as a rule: followers only follow
+		if e.Kind == ledger.LogStart && numberIn(e, "from") <= offset && offset < numberIn(e, "to") {
+			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, timeText(&e.Time), e.Cause)
+		}
+	}
+	return ""
+}
+
+// cutBelow is the last unclean election whose winner's log ended below an offset, or nil.
+func (p *partitionExplanation) cutBelow(offset int64) *ledger.Event {
+	return lastEvent(p.events, func(e *ledger.Event) bool {
+		return e.Kind == ledger.UncleanElection && numberIn(e, "endOffset") < offset
+	})
+}
+
+// whoCut is as whoDeleted, for the end of the log.
+func (p *partitionExplanation) whoCut(offset int64) string {
+	e := p.cutBelow(offset)
+	if e == nil {
+		return ""
+	}
+	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %s", timeText(&e.Time), e.Node, e.Details["endOffset"])
+}
+
+// judgeByLedger finds what no API shows: an offset that is gone, and a cut below a commit that cannot be checked.
+func (p *partitionExplanation) judgeByLedger() bool {
+	if e := p.removed; e != nil && p.CommittedOffset < 0 {
+		p.say(findRemoved, fmt.Sprintf("the committed offset %s was removed at %s: %s", e.Details["offset"], timeText(&e.Time), e.Cause), "")
+		if !p.topicGone {
+			p.Advice = "consumers begin by auto.offset.reset, and so skip or repeat records; choose the place with stele group reset-offsets before they start"
+			if e.Cause == ledger.TopicDeleted {
+				p.Verdict += "; the topic of that name that exists now is a new one, with other records"
+			}
+		}
+		return true
+	}
+	cut, commit := p.cutBelow(p.CommittedOffset), p.last(ledger.EpochlessCommit)
+	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil || commit.Time.After(cut.Time) {
+		return false
+	}
+	// Not every commit is an event: one at another offset may have been made after the election.
+	end, finding, below := numberIn(cut, "endOffset"), findTruncated, "the log was cut below it"
+	if numberIn(commit, "offset") != p.CommittedOffset {
+		finding, below = findMaybeTruncated, "if it was made before this election, the log was cut below it"
+	}
+	next := fmt.Sprintf("no consumer can notice: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
+	if p.CommittedOffset > p.HighWatermark {
+		next = "a consumer is out of range and resets by auto.offset.reset"
+	}
+	p.say(finding, "the commit has no leader epoch, and "+below+p.whoCut(p.CommittedOffset)+"; "+next,
+		fmt.Sprintf("go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
+	return true
+}
+
+// showEvidence prints the newest events below what they explain, and what is known to be missing.
+func (e *env) showEvidence(events []*ledger.Event, gaps []string) error {
+	if len(events) > eventsShown {
+		e.say("  the last %d of %d events (--output json has all):", eventsShown, len(events))
+		events = events[len(events)-eventsShown:]
+	} else if len(events) > 0 {
+		e.say("  events:")
+	}
+	err := e.showEvents("    ", events)
+	for _, gap := range gaps {
+		e.say("  note: %s", gap)
+	}
+	return err
+}

@@ -1,0 +1,87 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/record"
+)
+
+// topicIDPartition is one partition at its leader, for single questions about its log.
+type topicIDPartition struct {
+	id        kadm.TopicID
+	topic     string
+	partition int32
+	leader    int32
+}
+
+var errNotAnswered = errors.New("the leader's answer leaves the partition out")
+
+// fetch reads batches from an offset on, without waiting for any. The first comes whole even if it is above maxBytes.
+func (at topicIDPartition) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
+	p := kmsg.NewFetchRequestTopicPartition()
+	p.Partition, p.FetchOffset, p.PartitionMaxBytes = at.partition, offset, maxBytes
+	req := kmsg.NewPtrFetchRequest()
+	req.ReplicaID, req.MaxBytes, req.SessionEpoch = -1, maxBytes, -1
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
+	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+		return nil, cmp.Or(err, errNotAnswered)
+	}
+	answer := &resp.Topics[0].Partitions[0]
+	return answer.RecordBatches, kerr.ErrorForCode(answer.ErrorCode)
+}
+
+// timeOf is the timestamp of the first record at or above an offset, nil when it cannot be read.
+func (at topicIDPartition) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
+	batches, err := at.fetch(ctx, client, offset, 1)
+	if err != nil {
+		return nil
+	}
+	for b, err := range record.Batches(batches) {
+		if err != nil {
+			return nil
+		}
+		for r, err := range b.Records(record.Limits{}) {
+			if err == nil && b.OffsetOf(r) >= offset && b.TimestampOf(r) >= 0 {
+				return moment(b.TimestampOf(r))
+			}
+		}
+	}
+	return nil
+}
+
+func (at topicIDPartition) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
+	p := kmsg.NewListOffsetsRequestTopicPartition()
+	p.Partition, p.Timestamp = at.partition, -2 // earliest
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
+	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+		return -1, cmp.Or(err, errNotAnswered)
+	}
+	answer := &resp.Topics[0].Partitions[0]
+	return answer.Offset, kerr.ErrorForCode(answer.ErrorCode)
+}
+
+// endOfEpoch is the newest epoch of the log that is not above the one asked for, and where it ends; -1 for none.
+func (at topicIDPartition) endOfEpoch(ctx context.Context, client *kgo.Client, asked int32) (epoch int32, end int64, err error) {
+	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
+	p.Partition, p.LeaderEpoch = at.partition, asked
+	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
+	req.ReplicaID = -1
+	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
+	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
+	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+		return -1, -1, cmp.Or(err, errNotAnswered)
+	}
+	answer := &resp.Topics[0].Partitions[0]
+	return answer.LeaderEpoch, answer.EndOffset, kerr.ErrorForCode(answer.ErrorCode)
+}

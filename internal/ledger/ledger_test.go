@@ -1,0 +1,99 @@
+package ledger
+
+import (
+	"bytes"
+	"encoding/json"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+func newLogged() (*Ledger, *slog.Logger, *bytes.Buffer) {
+	l, lines := New(7, "one"), new(bytes.Buffer)
+	return l, l.Logger(slog.New(slog.NewTextHandler(lines, nil))), lines
+}
+
+// One call makes the line, the count and the event, whose JSON is a format that stays.
+func TestOneCallMakesLineCountAndEvent(t *testing.T) {
+	l, logger, lines := newLogged()
+	Truncation.Tell(logger, slog.LevelWarn, "cut", "topic", "t", "partition", int32(2), "to", 90, "cause", "why", "cost", Cost{Records: 30})
+	Election.Tell(logger, slog.LevelDebug, "quiet", "group", strings.Repeat("g", 1<<15))
+	Election.Tell(logger, slog.LevelInfo, "own", "topic", Topic)
+	logger.Info("plain")
+	events := l.Read(time.Now(), ID{}, 10).Events
+	if counts, _ := l.Counts(); len(events) != 2 || counts[Truncation] != 1 || counts[Election] != 1 || len(events[1].Group) > maxText+3 {
+		t.Fatalf("events %v, counts %v", events, counts)
+	}
+	const want = `"node":7,"incarnation":"one","sequence":1,"kind":"truncation","warning":true,"message":"cut","topic":"t","partition":2,"cause":"why","actor":"node 7","cost":{"records":30},"details":{"to":"90"}}`
+	if got, _ := json.Marshal(events[0]); !strings.HasSuffix(string(got), want) {
+		t.Errorf("got %s", got)
+	}
+	if text := lines.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, `cost="30 records"`) {
+		t.Errorf("lines:\n%s", text)
+	}
+}
+
+// A client that asks for the same missing offset in a loop makes two events and one line.
+func TestRepeatsAreCoalesced(t *testing.T) {
+	l, logger, lines := newLogged()
+	var clients sync.WaitGroup
+	for range 4 {
+		clients.Go(func() {
+			for range 250 {
+				OutOfRange.Tell(logger, slog.LevelInfo, "refused", "topic", "t")
+				l.Read(time.Now(), ID{}, 1)
+			}
+		})
+	}
+	clients.Wait()
+	page := l.Read(time.Now().Add(window), ID{}, 10)
+	if len(page.Events) != 2 || page.Events[1].Coalesced != 999 || page.Lost != 0 || strings.Count(lines.String(), "\n") != 1 {
+		t.Errorf("%+v\n%s", page, lines)
+	}
+}
+
+// A storm is summed up, counted as lost, and takes nothing from other kinds.
+func TestStormsAreSummedUp(t *testing.T) {
+	l, now := New(1, "one"), time.Now()
+	l.record(Event{Time: now, Kind: Election})
+	for range perWindow + 5000 {
+		l.record(Event{Time: now, Kind: LogStart, Cost: Cost{Records: 2}})
+	}
+	page := l.Read(now.Add(window), ID{}, ringSize)
+	sum := page.Events[len(page.Events)-1]
+	if len(page.Events) != perWindow+2 || page.Events[0].Kind != Election || sum.Coalesced != 5000 || sum.Cost.Records != 10000 || page.Lost != 5000 {
+		t.Errorf("%d events, %d lost, the last %+v", len(page.Events), page.Lost, sum)
+	}
+}
+
+// A full ring drops its oldest, which is a loss unless the topic has it; pages give the rest once, in order.
+func TestRingsDropTheOldest(t *testing.T) {
+	l, now := New(1, "one"), time.Now()
+	l.Retained(ID{"one", 30})
+	for range ringSize + 100 {
+		now = now.Add(time.Second)
+		l.record(Event{Time: now, Kind: Disk})
+	}
+	next := int64(101)
+	for page := (Page{More: true, Last: ID{"an earlier process", 500}}); page.More; {
+		page = l.Read(now, page.Last, 300)
+		for _, e := range page.Events {
+			if e.Sequence != next {
+				t.Fatalf("event %d where %d is due", e.Sequence, next)
+			}
+			next++
+		}
+	}
+	if _, lost := l.Counts(); lost != 70 || next != ringSize+101 {
+		t.Errorf("%d lost, read up to %d", lost, next)
+	}
+}
+
+func BenchmarkTell(b *testing.B) {
+	logger := New(1, "one").Logger(slog.New(slog.DiscardHandler))
+	for b.Loop() {
+		LogStart.Tell(logger, slog.LevelInfo, "log start moved", "topic", "t", "partition", 0, "from", 1000, "to", 2000, "cause", "retention.ms", "cost", Cost{Records: 1000})
+	}
+}

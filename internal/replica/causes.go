@@ -1,0 +1,116 @@
+package replica
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// KRaft's records say what the controller changed and not why. The causes here are read from the metadata before and
+// after, so they are the same under Apache Kafka's controllers.
+
+// absence says why a broker cannot hold its replica of a partition, "" if it can.
+func absence(img *metadata.Image, p *metadata.Partition, id int32) string {
+	b, registered := img.Broker(id)
+	dir, placed := p.Directory(id)
+	switch {
+	case !slices.Contains(p.Replicas, id):
+		return fmt.Sprintf("the partition was reassigned away from broker %d", id)
+	case !registered:
+		return fmt.Sprintf("broker %d was unregistered", id)
+	case b.InControlledShutdown:
+		return fmt.Sprintf("broker %d is shutting down", id)
+	case b.Fenced:
+		return fmt.Sprintf("broker %d was fenced", id)
+	case placed && !b.DirectoryOnline(dir):
+		return fmt.Sprintf("the log on broker %d is offline", id)
+	}
+	return ""
+}
+
+// electionCause says why a partition has the leader and leader epoch that it has in after. before is nil at the start.
+func electionCause(before, after *metadata.Image, a assignment) string {
+	if before == nil {
+		return "this broker started"
+	}
+	var was *metadata.Partition
+	if t, ok := before.TopicByID(a.topic.ID); ok {
+		was, _ = t.Partition(a.state.ID)
+	}
+	switch {
+	case was == nil:
+		return "the partition was created"
+	case was.Leader == a.state.Leader:
+		return "its replicas changed"
+	case was.Leader == metadata.NoLeader:
+		return "the partition had no leader"
+	}
+	if why := absence(after, a.state, was.Leader); why != "" {
+		return why
+	}
+	if !slices.Contains(a.state.ISR, was.Leader) {
+		return fmt.Sprintf("broker %d is no longer in sync", was.Leader)
+	}
+	return "the preferred replica was elected"
+}
+
+// isrCause says why each replica left or joined an in-sync set.
+func isrCause(img *metadata.Image, was, is *Role) string {
+	var causes []string
+	p, known := img.Partition(is.Topic, is.Partition)
+	for _, id := range was.ISR {
+		switch {
+		case slices.Contains(is.ISR, id):
+		case known && absence(img, p, id) != "":
+			causes = append(causes, absence(img, p, id))
+		default:
+			causes = append(causes, fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms", id))
+		}
+	}
+	for _, id := range is.ISR {
+		if !slices.Contains(was.ISR, id) {
+			causes = append(causes, fmt.Sprintf("broker %d caught up", id))
+		}
+	}
+	return strings.Join(causes, "; ")
+}
+
+// witness tells what those concerned cannot: that a broker was fenced, and that a partition has no leader. So that it
+// is told once, that is the task of the unfenced broker with the lowest id.
+func (s *storm) witness(self int32, delta *metadata.Delta, changed []assignment) {
+	if own, ok := s.after.Broker(self); !ok || own.Fenced {
+		return
+	}
+	for id, b := range s.after.Brokers().All() {
+		if id < self && !b.Fenced {
+			return
+		}
+	}
+	for id := range delta.Brokers {
+		was, known := s.before.Broker(id)
+		is, registered := s.after.Broker(id)
+		if !registered || is.Fenced == (!known || was.Fenced) {
+			continue
+		}
+		message, cause := "broker is out of service", "the controller fenced it: its process ended, or its heartbeats stopped"
+		if !is.Fenced {
+			message, cause = "broker is in service", "it registered and caught up with the metadata"
+		} else if was.InControlledShutdown || is.InControlledShutdown {
+			cause = "it was shut down"
+		}
+		ledger.BrokerChange.Tell(s.logger, slog.LevelInfo, message, "broker", id, "brokerEpoch", is.Epoch, "cause", cause, "actor", "controller")
+	}
+	for _, a := range changed {
+		if a.state.Leader != metadata.NoLeader {
+			continue
+		}
+		if was, ok := s.before.Partition(a.topic.Name, a.state.ID); ok && was.Leader != metadata.NoLeader {
+			ledger.Election.Tell(s.logger, slog.LevelInfo, "partition has no leader", "topic", a.topic.Name, "partition", a.state.ID, "fromLeader", was.Leader,
+				"toLeader", a.state.Leader, "leaderEpoch", a.state.LeaderEpoch, "cause", electionCause(s.before, s.after, a)+", and no other replica is in sync", "actor", "controller")
+		}
+	}
+}
