@@ -48,15 +48,15 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	if err != nil {
 		return nil, nil, failed("read events", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, ledgerPatience)
+	limited, cancel := context.WithTimeout(ctx, ledgerPatience)
 	defer cancel()
 	pages, errs := make([]ledger.Page, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
 	var all sync.WaitGroup
 	for i, b := range cluster.Brokers {
-		all.Go(func() { pages[i], errs[i] = r.readRing(ctx, b.NodeID) })
+		all.Go(func() { pages[i], errs[i] = readRing(limited, r.client.Broker(int(b.NodeID)), r.rings[b.NodeID]) })
 	}
 	if t := cluster.Topics; len(t) == 1 && t[0].ErrorCode == 0 && len(t[0].Partitions) > 0 {
-		if events, err = r.readTopic(ctx, &t[0]); err != nil {
+		if events, err = r.readTopic(limited, &t[0]); err != nil {
 			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v", ledger.Topic, err))
 		}
 	}
@@ -71,7 +71,13 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 		}
 	}
 	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
-		return nil, nil, errs[0]
+		// No broker answers where it says it is. The one that we were pointed at may know why.
+		limited, cancel := context.WithTimeout(ctx, ledgerPatience)
+		defer cancel()
+		page, err := readRing(limited, r.client.SeedBrokers()[0], ledger.ID{})
+		if events = page.Events; err != nil {
+			return nil, nil, errs[0]
+		}
 	}
 	slices.Sort(gaps)
 	return r.merge(events), gaps, nil
@@ -105,13 +111,13 @@ func (r *ledgerReader) merge(events []*ledger.Event) []*ledger.Event {
 }
 
 // readRing returns what is new in a broker's memory; with an error, as far as it came.
-func (r *ledgerReader) readRing(ctx context.Context, broker int32) (ledger.Page, error) {
-	read := ledger.Page{Last: r.rings[broker], More: true}
+func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.Page, error) {
+	read := ledger.Page{Last: last, More: true}
 	for read.More {
 		after, _ := json.Marshal(read.Last) // a string and a number
 		req := kmsg.NewPtrDescribeClusterRequest()
 		req.UnknownTags.Set(wire.TagLedger, after)
-		resp, err := req.RequestWith(ctx, r.client.Broker(int(broker)))
+		resp, err := req.RequestWith(ctx, broker)
 		if err != nil {
 			return read, err
 		}

@@ -136,7 +136,7 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 	for {
 		limited, done := context.WithTimeout(ctx, 2*requestTimeout)
 		fresh, gaps := reader.evidence(limited)
-		events = append(events, fresh...)
+		events = append(events[max(0, len(events)-eventsWatched):], fresh...)
 		now, err := explain(limited, client, group, events, since)
 		now.Gaps = gaps
 		done()

@@ -18,8 +18,10 @@ type remark struct {
 	Advice string    `json:"advice"`
 }
 
-// eventsShown is how many events are printed below a table; JSON has all.
-const eventsShown = 20
+const (
+	eventsShown   = 20      // below a table; JSON has all
+	eventsWatched = 200_000 // remembered by --watch
+)
 
 // addRemoved adds the partitions whose committed offsets were removed: without them an expired group is no group at all.
 func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {

@@ -198,6 +198,7 @@ func (p *partitionExplanation) judgePosition() bool {
 	case p.CommittedOffset > p.HighWatermark && (p.CommittedEpoch < 0 || p.EpochAnswered < 0):
 		p.say(findAboveLogEnd, fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch to find out why: the log was cut or made anew, or the offset is another's", plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
 			"consumers reset by auto.offset.reset; commit with epochs (records or positions, not bare offsets)")
+		p.Verdict += p.whoCut(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.EpochAnswered >= 0 && p.EpochAnswered < p.CommittedEpoch:
 		p.say(findHistory, fmt.Sprintf("the leader knows no epoch %d, and has records of epoch %d up to %d instead: if records of epoch %d were consumed, others stand in their place", p.CommittedEpoch, p.EpochAnswered, p.EpochEnd, p.CommittedEpoch),
 			"compare what was consumed with the log below the commit; no client can tell by itself")
@@ -218,7 +219,7 @@ func (p *partitionExplanation) judgeProgress(members bool) {
 		p.say(findAtRisk, fmt.Sprintf("%s; retention may delete from %d on in %s", behind, p.CommittedOffset, inWords(time.Duration(*p.UntilRetention))),
 			fmt.Sprintf("stele topic alter %s --config retention.ms=... (now %d; retention.bytes %d), or consume faster", p.Topic, p.retention.ms, p.retention.bytes))
 	case p.Lag > 0 && p.StableLag == 0:
-		p.say(findTransaction, fmt.Sprintf("%s for read_uncommitted; read_committed consumers have all that is decided, up to %d", behind, p.LastStableOffset), fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic, p.Partition))
+		p.say(findTransaction, fmt.Sprintf("%s; read_committed consumers cannot pass the last stable offset %d", behind, p.LastStableOffset), fmt.Sprintf("stele topic producers %s --partition %d --open shows whose transaction is open", p.Topic, p.Partition))
 		if p.OpenTransactionFrom >= 0 {
 			p.Verdict += fmt.Sprintf(": the transaction of producer id %d is open from %d on", p.OpenProducer, p.OpenTransactionFrom)
 		}

@@ -330,7 +330,7 @@ func (n *node) startBroker() error {
 		CheckpointInterval:              n.config.Duration("log.flush.offset.checkpoint.interval.ms"),
 		RetentionInterval:               n.config.Duration("log.retention.check.interval.ms"),
 		ProducerExpiryInterval:          n.config.Duration("producer.id.expiration.check.interval.ms"),
-		InitialDelay:                    n.config.Duration("log.initial.task.delay.ms"),
+		InitialDelay:                    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond), // 0 would be the default
 		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
 		DirectoryFailed:                 n.directoryFailed,
 		Leader:                          n.leader, Follow: n.seams.Follow, Now: n.seams.Now,

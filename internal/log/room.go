@@ -222,7 +222,7 @@ func (d *Dirs) tellRoom(ld *logDir, before, level RoomLevel) {
 		}
 		what = append(what, "growing", names)
 	}
-	what = append(what, "cause", fmt.Sprintf("%d of %d MiB are free on its volume", r.Usable>>20, r.Total>>20))
+	what = append(what, "cause", fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB", r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20))
 	switch level {
 	case RoomReserve:
 		ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is full: clients' writes are refused until there is room; reads, deletes and commits go on", what...)

@@ -45,7 +45,7 @@ func (c *three) bootstrap() string {
 var clustersMade atomic.Int64
 
 // newThree makes the nodes of a cluster, not started, each with the same settings.
-func newThree(ctx context.Context, t *testing.T, kafka bool) (*three, error) {
+func newThree(ctx context.Context, t *testing.T, kafka bool, more ...string) (*three, error) {
 	settings := []string{"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=0",
 		"broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500", "auto.leader.rebalance.enable=false"}
 	c := &three{tools: newToolbox(t), said: map[string]string{}}
@@ -68,7 +68,7 @@ func newThree(ctx context.Context, t *testing.T, kafka bool) (*three, error) {
 		}
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, c.nodes[i].ControllerAddr()))
 	}
-	settings = append(settings, "controller.quorum.voters="+strings.Join(voters, ","))
+	settings = append(append(settings, more...), "controller.quorum.voters="+strings.Join(voters, ","))
 	return c, c.each(func(i int, n target) error {
 		t.Cleanup(n.Kill)
 		own := append([]string{fmt.Sprintf("node.id=%d", i+1)}, settings...)

@@ -1,0 +1,159 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+func mustHold(t *testing.T, text string, words ...string) {
+	t.Helper()
+	for _, word := range words {
+		if !strings.Contains(text, word) {
+			t.Errorf("%q is missing in\n%s", word, text)
+		}
+	}
+}
+
+// What is done to a topic and a group is there in order, each filter takes its part, and what was refused is no event.
+func TestEvents(t *testing.T) {
+	t.Parallel()
+	addr := startWithGroups(t).server.Addr("PLAINTEXT").String()
+	stele := func(command string) string { return runAt(addr, lines(10), strings.Fields(command)...).out }
+	for _, command := range []string{"topic create orders", "produce orders", "config set --topic orders retention.ms=3600000",
+		"config set --topic orders retention.ms=never", "config set --broker 1 some.plugin.secret=hunter2", "consume orders -g billing -e"} {
+		stele(command)
+	}
+	for filter, want := range map[string][]ledger.Kind{
+		"--group billing":                    {ledger.MemberJoined, ledger.Rebalance, ledger.MemberLeft, ledger.Rebalance},
+		"--group billing --last 1":           {ledger.Rebalance},
+		"--topic orders --kind config,admin": {ledger.Admin, ledger.ConfigChange},
+		"--topic orders --partition 1":       {ledger.Admin, ledger.ConfigChange},
+		"--kind election":                    {ledger.Election},
+		"--topic orders --warnings":          nil,
+		"--node 2":                           nil,
+		"--since 1ns":                        nil,
+	} {
+		var got []ledger.Kind
+		for line := range strings.Lines(stele("events -o json " + filter)) {
+			var e ledger.Event
+			if err := json.Unmarshal([]byte(line), &e); err != nil || e.Cause == "" || e.Actor == "" {
+				t.Errorf("%v: %s", err, line)
+			}
+			got = append(got, e.Kind)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: %v, want %v", filter, got, want)
+		}
+	}
+	all := stele("events")
+	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed", "some.plugin.secret")
+	if strings.Contains(all, "hunter2") {
+		t.Errorf("a secret in\n%s", all)
+	}
+	mustHold(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
+	fails(t, 2, []string{"events", "--kind", "gossip"}, "use election")
+	fails(t, 2, []string{"partition", "history", "orders", "x"}, "such as orders 3")
+	fails(t, 1, []string{"partition", "history", "t-nowhere", "0"}, "no such topic")
+}
+
+// --follow shows what happens after it began, and nothing twice.
+func TestEventsFollow(t *testing.T) {
+	t.Parallel()
+	addr := startWithGroups(t).server.Addr("PLAINTEXT").String()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	out, status := new(lockedBuffer), make(chan int, 1)
+	go func() { status <- execute(ctx, []string{"events", "-f", "-b", addr}, strings.NewReader(""), out, out) }()
+	runAt(addr, "", "topic", "create", "orders")
+	until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "topic created") })
+	member, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup("next"), kgo.ConsumeTopics("orders"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer member.Close()
+	until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
+	if cancel(); <-status != 0 || strings.Count(out.String(), "topic created") != 1 {
+		t.Error(out.String())
+	}
+}
+
+// The topic is made for the first reader and is internal; with it events outlive their process, the last ones too.
+// Without it they do not, and it is never made.
+func TestEventsOutliveARestart(t *testing.T) {
+	t.Parallel()
+	for setting, retained := range map[string]int{"ledger.topic.enable=true": 1, "ledger.topic.enable=false": 0} {
+		dir := t.TempDir()
+		life := func(do func(stele func(...string) string)) {
+			n, err := startFor(t.Context(), dir, setting)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer n.stop()
+			do(func(args ...string) string { return runAt(n.server.Addr("PLAINTEXT").String(), "", args...).out })
+		}
+		life(func(stele func(...string) string) {
+			stele("topic", "create", "first")
+			if strings.Contains(stele("topic", "list", "--internal"), ledger.Topic) {
+				t.Error("the topic is there before anybody asked")
+			}
+			mustHold(t, stele("events"), "first: topic created")
+			until(t, "the topic", func() bool { return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first") })
+			stele("topic", "create", "last")
+		})
+		life(func(stele func(...string) string) {
+			until(t, "a leader", func() bool {
+				return strings.Contains(stele("events"), "first-0: leader change; cause: the partition had no leader")
+			})
+			all := stele("events", "--internal")
+			if strings.Count(all, "topic created") != 2*retained || strings.Contains(all+stele("topic", "list"), ledger.Topic) ||
+				strings.Count(stele("topic", "list", "--internal"), ledger.Topic) != retained {
+				t.Errorf("%s:\n%s", setting, all)
+			}
+		})
+	}
+}
+
+// The last of three nodes has no controller, and still tells what it saw.
+func TestEventsWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	tr.startWith([]string{"controlled.shutdown.enable=false"}, 1, 2, 3)
+	addr := tr.nodes[1].server.Addr("PLAINTEXT").String()
+	tr.stop(3)
+	until(t, "broker 3 to be fenced", func() bool {
+		return slices.ContainsFunc(tr.nodes[1].ledger.Read(time.Now(), ledger.ID{}, 100).Events, func(e *ledger.Event) bool { return strings.Contains(e.Cause, "fenced") })
+	})
+	tr.stop(2)
+	r := runAt(addr, "", "events")
+	mustHold(t, r.out+r.err, "broker is out of service", "broker=3", "note: read the events of broker 2")
+}
+
+// The rings take the right to read the topic, and a request that makes no sense gets the protocol's error.
+func TestEventsAreRefused(t *testing.T) {
+	t.Parallel()
+	rights := &denyOne{}
+	broker, _ := authorizedNode(t, rights)
+	refused := func(field string, want *kerr.Error) {
+		req := kmsg.NewPtrDescribeClusterRequest()
+		req.UnknownTags.Set(wire.TagLedger, []byte(field))
+		resp, err := req.RequestWith(t.Context(), broker)
+		if err != nil || resp.ErrorCode != want.Code || wire.LedgerField(&resp.UnknownTags) != nil {
+			t.Errorf("%q: %+v, %v", field, resp, err)
+		}
+	}
+	refused("[", kerr.InvalidRequest)
+	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: ledger.Topic}})
+	refused("{}", kerr.TopicAuthorizationFailed)
+}

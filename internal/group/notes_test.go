@@ -1,0 +1,58 @@
+package group
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// What a shard tells the ledger, step by step: each note must hold its words, and there must be no others.
+func TestNotes(t *testing.T) {
+	now, client := time.UnixMilli(0), RequestContext{ClientID: "app", ClientHost: "/10.0.0.1"}
+	s := NewShard(Config{NewUUID: func() string { return "1" }})
+	tells := func(fx Effects, want ...string) WriteID {
+		t.Helper()
+		for _, rec := range fx.Records {
+			s.Replay(s.EndOffset(), -1, rec)
+		}
+		s.Committed(s.EndOffset())
+		if len(fx.Notes) != len(want) {
+			t.Fatalf("notes %v, want %q", fx.Notes, want)
+		}
+		for i, note := range fx.Notes {
+			if !strings.Contains(fmt.Sprint(note), want[i]) {
+				t.Errorf("%q is missing in %v", want[i], note)
+			}
+		}
+		return fx.Write
+	}
+	after := func(d time.Duration) Effects {
+		now = now.Add(d)
+		return s.Tick(now)
+	}
+	commit := func(offset int64, epoch int32) Effects {
+		return s.OffsetCommit(now, 1, &kmsg.OffsetCommitRequest{Group: "simple", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+			{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: epoch}}},
+		}})
+	}
+
+	tells(s.JoinGroup(now, 1, client, &kmsg.JoinGroupRequest{Group: "classic", SessionTimeoutMillis: 10_000, ProtocolType: "consumer",
+		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range"}}}), "client app at 10.0.0.1")
+	tells(after(3 * time.Second))
+	write := tells(s.SyncGroup(now, 2, &kmsg.SyncGroupRequest{Group: "classic", Generation: 1, MemberID: "app-1"}))
+	tells(s.Finish(now, write, nil), "a member joined actor client app at 10.0.0.1 cost up to 3s without consuming")
+	tells(after(10*time.Second), "session timeout of 10s", "group is empty")
+
+	tells(s.ConsumerGroupHeartbeat(now, 3, client, &kmsg.ConsumerGroupHeartbeatRequest{Group: "next", MemberID: "m", RebalanceTimeoutMillis: 1000,
+		SubscribedTopicNames: []string{"t"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}), "member m", "a member joined")
+	tells(after(45*time.Second), "up to 45s without consuming", "a member left")
+
+	tells(commit(10, 0))
+	tells(commit(20, -1), "epochless-commit")
+	tells(commit(30, -1))
+	tells(after(time.Hour))
+	tells(commit(5, -1), "cost 25 records", "epochless-commit")
+}

@@ -1,0 +1,202 @@
+//go:build interop
+
+package interop
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/consumer"
+)
+
+// The cases of the consumer's epochs that real brokers can be brought to show. E-094 and E-097 to E-099 need answers that
+// only the scripted brokers of the package's own tests give on demand.
+
+func TestConsumerEpochsOnStele(t *testing.T) { consumerEpochs(t, false) }
+func TestConsumerEpochsOnKafka(t *testing.T) { consumerEpochs(t, true) }
+
+// skews are how far the log's time is from the client's. A broker's clock reaches a consumer in the timestamps of
+// records and in no other way, so those are shifted.
+var skews = []time.Duration{-45 * time.Minute, 45 * time.Minute}
+
+// assigned is a consumer of partition 0 of a topic, which commits in a group of the same name.
+type assigned struct {
+	*consumer.Consumer
+	at     consumer.TopicPartition
+	resets []consumer.ResetEvent // since it was last asked
+}
+
+func (s *stage) assign(topic string, policy consumer.ResetPolicy) *assigned {
+	a := &assigned{at: consumer.TopicPartition{Topic: topic}}
+	var err error
+	a.Consumer, err = consumer.New(consumer.Options{BootstrapServers: strings.Split(s.bootstrap, ","), GroupID: topic, Reset: policy, DisableAutoCommit: true,
+		Logger: slog.New(slog.DiscardHandler), OnReset: func(e consumer.ResetEvent) { a.resets = append(a.resets, e) }})
+	s.must(err)
+	s.t.Cleanup(func() { s.must(a.Close(s.patient())) })
+	s.must(a.Assign(a.at))
+	return a
+}
+
+// readTo reads up to an offset, and returns the first record and the events on the way.
+func (s *stage) readTo(a *assigned, offset int64) (first *consumer.Record, resets []consumer.ResetEvent) {
+	s.t.Helper()
+	for r, err := range a.Records(s.patient()) {
+		s.must(err)
+		if first == nil {
+			first = r.Clone()
+		}
+		if r.Offset >= offset {
+			resets, a.resets = a.resets, nil
+			return first, resets
+		}
+	}
+	s.t.Fatalf("%v was not read up to %d; events: %v", a.at, offset, a.resets)
+	return nil, nil
+}
+
+// goesOn checks at which offset a consumer goes on, after one event of that cause, or none for "".
+func (s *stage) goesOn(a *assigned, offset int64, cause consumer.Cause) (*consumer.Record, []consumer.ResetEvent) {
+	s.t.Helper()
+	r, resets := s.readTo(a, 0)
+	if r.Offset != offset || len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause {
+		s.t.Fatalf("went on at %d after %v, not at %d after %q", r.Offset, resets, offset, cause)
+	}
+	return r, resets
+}
+
+// run is a subtest on the same cluster.
+func (s *stage) run(name string, skew time.Duration, test func(s *stage)) {
+	s.t.Run(name, func(t *testing.T) {
+		sub := *s
+		sub.t, sub.skew = t, skew
+		test(&sub)
+	})
+}
+
+// fork is a log with two histories. Both replicas have its first records; then node 1 writes some that nobody reads,
+// and node 2, elected uncleanly, some that are read and committed. Node 1 is elected uncleanly in turn and writes 300.
+type fork struct {
+	name               string
+	both, unread, lost int
+	policy             consumer.ResetPolicy
+	check              func(s *stage, running *assigned)
+}
+
+var forks = []fork{
+	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) { s.goesOn(a, 1000, "") }},
+	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.Latest, func(s *stage, a *assigned) { s.goesOn(a, 900, consumer.CauseTruncated) }},
+	{"E093_is_an_error_without_a_policy", 900, 0, 100, consumer.None, func(s *stage, a *assigned) {
+		var cut *consumer.LogTruncationError
+		_, err := a.Poll(s.patient())
+		s.must(unless(errors.As(err, &cut), err))
+		s.must(a.SeekToNearest(a.at))
+		r, _ := s.readTo(a, 0)
+		s.must(unless(r.Offset == 900, r))
+	}},
+	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.Latest, func(s *stage, a *assigned) {
+		s.goesOn(a, 650, consumer.CauseTruncated)
+		_, resets := s.goesOn(s.assign(a.at.Topic, consumer.Latest), 700, consumer.CauseTruncated)
+		s.must(unless(resets[0].AtMost, resets))
+	}},
+	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.Latest, func(s *stage, a *assigned) {
+		s.goesOn(a, 50, consumer.CauseTruncated)
+		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 100, consumer.CauseHistoryDiffers)
+	}},
+	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.Earliest, func(s *stage, a *assigned) {
+		r, resets := s.goesOn(a, 90, consumer.CauseTruncated)
+		from, _ := resets[0].From.Get()
+		was, _ := from.Epoch.Get()
+		is, _ := r.LeaderEpoch.Get()
+		s.must(unless(from.Offset == 120 && is > was, resets))
+		s.says("group explain "+a.at.Topic, "the log differs from 90 on")
+		s.says("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
+	}},
+	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.Latest, func(s *stage, a *assigned) {
+		r, _ := s.goesOn(s.assign(a.at.Topic, consumer.Latest), 900, consumer.CauseTruncated)
+		current, _ := r.LeaderEpoch.Get()
+		s.commit(a.at.Topic, a.at.Topic, 1000, current)
+		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 1000, "")
+	}},
+}
+
+// unforked are the cases that need no election. Each has a topic of 1000 records that are two hours old by the log's time.
+var unforked = map[string]func(s *stage, topic string){
+	"E100_below_the_log_start": func(s *stage, topic string) {
+		s.commit(topic, topic, 1000, 0)
+		s.write(topic, 0, 600)
+		s.deleteBelow(topic, 0, 1500)
+		s.goesOn(s.assign(topic, consumer.Earliest), 1500, consumer.CauseBelowLogStart)
+	},
+	"E101_by_duration_goes_by_the_clients_clock": func(s *stage, topic string) {
+		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0] // behind, half an hour looks like more than one
+		s.skew -= 30 * time.Minute
+		s.write(topic, 0, 1)
+		s.skew += 30 * time.Minute
+		s.write(topic, 0, 1)
+		s.goesOn(s.assign(topic, consumer.ByDuration(time.Hour)), want, consumer.CauseNoCommit)
+	},
+	"E102_a_new_topic_id_is_believed": func(s *stage, topic string) {
+		a := s.assign(topic, consumer.Earliest)
+		s.readTo(a, 999)
+		s.recreate(topic)
+		s.write(topic, 0, 1100)
+		s.goesOn(a, 0, consumer.CauseTopicRecreated)
+	},
+	"E105_a_commit_before_any_record_has_an_epoch": func(s *stage, topic string) {
+		a := s.assign(topic, consumer.Latest)
+		at, err := a.Position(s.patient(), a.at)
+		s.must(err)
+		s.must(a.CommitPositions(s.patient(), map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))
+		s.until("the commit", func(ctx context.Context) error {
+			committed, _ := s.admin.FetchOffsets(ctx, topic)
+			return unless(committed[topic][0].At == 1000 && committed[topic][0].LeaderEpoch >= 0, committed)
+		})
+	},
+}
+
+func consumerEpochs(t *testing.T, kafka bool) {
+	if !kafka { // three JVMs need the machine
+		t.Parallel()
+	}
+	s := stageOfThree(t, kafka)
+	topicOf := func(name string, skew time.Duration) string { return fmt.Sprintf("%s_skew%v", name, skew) }
+	for _, skew := range skews {
+		for name, test := range unforked {
+			topic := topicOf(name, skew)
+			s.create(topic, 1)
+			s.skew = skew - 2*time.Hour
+			s.write(topic, 0, 1000)
+			s.run(topic, skew, func(s *stage) { test(s, topic) })
+		}
+	}
+	// All forks share the same kills.
+	each := func(do func(f fork, topic string)) {
+		for _, s.skew = range skews {
+			for _, f := range forks {
+				do(f, topicOf(f.name, s.skew))
+			}
+		}
+	}
+	each(func(_ fork, topic string) { s.create(topic, 1) })
+	each(func(f fork, topic string) { s.write(topic, 0, f.both) })
+	s.kill(2)
+	each(func(f fork, topic string) { s.write(topic, 0, f.unread) })
+	s.electUncleanly(2)
+	running := map[string]*assigned{}
+	each(func(f fork, topic string) {
+		s.write(topic, 0, f.lost)
+		a := s.assign(topic, f.policy)
+		s.must(a.SeekToBeginning(a.at))
+		s.readTo(a, int64(f.both+f.lost-1))
+		s.until("a commit", func(ctx context.Context) error { return a.Commit(ctx) })
+		running[topic] = a
+	})
+	s.electUncleanly(1)
+	each(func(_ fork, topic string) { s.write(topic, 0, 300) })
+	each(func(f fork, topic string) { s.run(topic, s.skew, func(s *stage) { f.check(s, running[topic]) }) })
+}

@@ -1,0 +1,188 @@
+//go:build interop
+
+package interop
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/consumer"
+)
+
+// TestKAFKA19902 is docs/why-did-my-consumer-jump.md: the Java consumer and ours, each with a rebalance listener that
+// commits epochs and with one that does not, are restarted after leader changes, after retention, and after a truncation.
+func TestKAFKA19902(t *testing.T) {
+	s := incident(t, 3, 1)
+	java, told := s.jvm(), []string{}
+	apps := []*application{
+		s.application(java, "java-bare", "orders", commitsBare), s.application(java, "java-epochs", "orders", commitsEpochs),
+		s.application(nil, "go-bare", "orders", commitsBare), s.application(nil, "go-epochs", "orders", commitsEpochs),
+	}
+	// restart runs each up to a record: it must begin where from says, and ours must tell the cause, if there is one.
+	restart := func(last *kgo.Record, cause consumer.Cause, from ...int64) {
+		t.Helper()
+		for i, a := range apps {
+			before, known := a.delivered()
+			a.readsOnce(last)
+			records, resets := a.delivered()
+			records, resets = records[len(before):], resets[len(known):]
+			told = append(told, fmt.Sprintf("%-11s read %d to %d %v\n", a.group, records[0].Offset, last.Offset, resets))
+			if records[0].Offset != from[i] || int64(len(records)) != last.Offset+1-from[i] {
+				t.Errorf("%s read %d records from %d on, not those from %d to %d", a.group, len(records), records[0].Offset, from[i], last.Offset)
+			}
+			if a.java == nil && (len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause) {
+				t.Errorf("%s was told %v, not %q", a.group, resets, cause)
+			}
+		}
+	}
+	says := func(command string, words ...string) { told = append(told, s.says(command, words...)) }
+	s.says("events") // from now on they are retained
+	s.skew = -2 * time.Hour
+	restart(s.write("orders", 0, 100), consumer.CauseNoCommit, 0, 0, 0, 0)
+
+	// Leader changes alone move nobody, though the committed epoch is an old one.
+	for id := 1; id <= 2; id++ {
+		s.kill(id)
+		s.start(id)
+	}
+	says("group explain java-epochs", "all is well")
+	says("group explain java-bare", "unchecked")
+	restart(s.write("orders", 0, 50), "", 100, 100, 100, 100)
+
+	// Retention moves everybody, whatever epoch was committed.
+	s.write("orders", 0, 50)
+	s.retainAnHour("orders", 200)
+	s.skew = 0
+	last := s.write("orders", 0, 700)
+	says("group explain java-epochs", "50 records from 150 to 199 were deleted", "offset 150 was deleted at")
+	s.kill(2)
+	restart(last, consumer.CauseBelowLogStart, 200, 200, 200, 200)
+
+	// A truncation sends whoever has committed no epoch back to the start of the log.
+	restart(s.write("orders", 0, 100), "", 900, 900, 900, 900)
+	s.electUncleanly(2)
+	last = s.write("orders", 0, 40)
+	s.start(1)
+	says("group explain java-epochs", "the log differs from 900 on")
+	says("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
+	restart(last, consumer.CauseTruncated, 200, 900, 900, 900)
+	says("group explain java-bare", "client java-bare-1 at 127.0.0.1 asked for offset 1000 when the log was [200, 940)")
+	says("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
+	says("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
+	s.keep("KAFKA-19902", told...)
+}
+
+// schedule does the same to a group of the Java consumer and a group of ours, on one topic of two partitions.
+type schedule struct {
+	*stage
+	rand       *rand.Rand
+	java, ours *application
+}
+
+// produce writes more than some records to each partition, and returns the last of each.
+func (s schedule) produce(some int) []*kgo.Record {
+	return []*kgo.Record{s.write("orders", 0, some+1+s.rand.IntN(40)), s.write("orders", 1, some+1+s.rand.IntN(40))}
+}
+
+func (s schedule) consume(lasts []*kgo.Record) {
+	for _, last := range lasts {
+		s.java.reaches(last)
+		s.ours.reaches(last)
+	}
+}
+
+// members brings both groups to a size, and waits for their rebalances.
+func (s schedule) members(n int) {
+	for _, a := range []*application{s.java, s.ours} {
+		a.scale(n)
+		s.until(a.group+" to rebalance", func(ctx context.Context) error {
+			groups, err := s.admin.DescribeGroups(ctx, a.group)
+			g := groups[a.group]
+			return unless(err == nil && len(g.Members) == n && (n == 0 || g.State == "Stable"), g)
+		})
+	}
+}
+
+// do takes one step, after which all nodes and some members run. a and b are the two replicas, in any order.
+func (s schedule) do(step string, a, b int) {
+	switch step {
+	case "rebalance":
+		s.produce(0)
+		s.members(len(s.ours.leave)%3 + 1)
+	case "restart":
+		s.produce(0)
+		s.members(0)
+	case "election":
+		s.produce(0)
+		s.kill(a)
+		s.produce(0)
+		s.start(a)
+	case "retention":
+		s.members(0)
+		for _, last := range s.produce(20) {
+			s.deleteBelow("orders", last.Partition, last.Offset-s.rand.Int64N(20))
+		}
+	case "truncation", "truncation while away":
+		s.kill(a)
+		s.consume(s.produce(0))
+		if step != "truncation" {
+			s.members(0)
+		}
+		s.electUncleanly(a)
+		s.start(b)
+	case "truncation and back": // b's records are written unread, a's are read and then replaced by them
+		s.members(0)
+		s.kill(a)
+		s.produce(0)
+		s.electUncleanly(a)
+		s.members(1)
+		s.consume(s.produce(0))
+		s.electUncleanly(b)
+		s.start(a)
+	}
+	lasts := s.produce(0)
+	s.members(max(1, len(s.ours.leave)))
+	s.consume(lasts)
+}
+
+// TestBesideTheJavaConsumer: through a random schedule ours delivers every record that Java's delivers, none twice, and
+// announces every jump (see joinOurs). SEED=n takes another schedule.
+func TestBesideTheJavaConsumer(t *testing.T) {
+	t.Parallel()
+	seed, _ := strconv.ParseUint(os.Getenv("SEED"), 10, 64)
+	s := schedule{stage: stageOfThree(t, onKafka()), rand: rand.New(rand.NewPCG(seed, 0))}
+	s.create("orders", 2)
+	s.java, s.ours = s.application(s.jvm(), "java", "orders", commitsEpochs), s.application(nil, "ours", "orders", commitsEpochs)
+	s.members(1)
+	s.consume(s.produce(0))
+	steps := slices.Repeat([]string{"rebalance", "rebalance", "restart", "election", "retention", "truncation", "truncation while away", "truncation and back"}, 2)
+	for _, i := range s.rand.Perm(len(steps)) {
+		a := 1 + s.rand.IntN(2)
+		t.Log(steps[i], a)
+		s.do(steps[i], a, 3-a)
+	}
+	s.members(0)
+	theirs, _ := s.java.delivered()
+	ours, resets := s.ours.delivered()
+	read := map[string]bool{}
+	for _, r := range ours {
+		if read[string(r.Value)] {
+			t.Errorf("offset %d of partition %d was delivered again", r.Offset, r.Partition)
+		}
+		read[string(r.Value)] = true
+	}
+	for _, r := range theirs {
+		if !read[string(r.Value)] {
+			t.Errorf("offset %d of partition %d was delivered by the Java consumer only", r.Offset, r.Partition)
+		}
+	}
+	t.Logf("seed %d: %d records written, Java's delivered %d, ours %d with %d events", seed, s.written, len(theirs), len(ours), len(resets))
+}
