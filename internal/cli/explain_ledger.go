@@ -175,16 +175,17 @@ func (p *partitionExplanation) judgeByLedger() bool {
 		}
 		return true
 	}
-	cut, commit := p.cutBelow(p.CommittedOffset), p.last(ledger.EpochlessCommit)
+	// The group's last word on this log: if that came after the election, the commit is of the new history.
+	cut, commit := p.cutBelow(p.CommittedOffset), lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
 	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil || commit.Time.After(cut.Time) {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
 	end, finding, below := numberIn(cut, "endOffset"), findTruncated, "the log was cut below it"
-	if numberIn(commit, "offset") != p.CommittedOffset {
+	if numberIn(commit, "offset") != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
 		finding, below = findMaybeTruncated, "if it was made before this election, the log was cut below it"
 	}
-	next := fmt.Sprintf("no consumer can notice: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
+	next := fmt.Sprintf("no consumer can notice that: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
 	if p.CommittedOffset > p.HighWatermark {
 		next = "a consumer is out of range and resets by auto.offset.reset"
 	}
