@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/test/reference"
 )
 
 const (
@@ -202,6 +203,37 @@ func BenchmarkKgo(b *testing.B) {
 			}
 		}
 		client.Close()
+	}
+	report(b)
+}
+
+// BenchmarkJava is Apache Kafka's consumer with the same settings as ours, in a JVM that is warm and has both compilers.
+func BenchmarkJava(b *testing.B) {
+	broker, topic := prepare(b)
+	script, err := reference.Script()
+	if err != nil {
+		b.Fatal(err)
+	}
+	cmd := exec.Command(script, "java", "Drain.java", broker, topic, fmt.Sprint(partitions), fmt.Sprint(records))
+	cmd.Env, cmd.Stderr = append(os.Environ(), "STELE_REFERENCE_TOOL_JVM=-Xms1g -Xmx1g -XX:+UseParallelGC"), os.Stderr
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := errors.Join(inErr, outErr, cmd.Start()); err != nil {
+		b.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer in.Close()
+	answers := bufio.NewScanner(out)
+	drain := func() {
+		if _, err := fmt.Fprintln(in); err != nil || !answers.Scan() || answers.Text() != fmt.Sprint(records) {
+			b.Fatalf("the JVM said %q: %v", answers.Text(), err)
+		}
+	}
+	for range 30 {
+		drain()
+	}
+	for b.Loop() {
+		drain()
 	}
 	report(b)
 }

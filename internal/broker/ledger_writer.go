@@ -18,7 +18,7 @@ const AdminClientID = "__admin_client"
 const (
 	ledgerInterval = time.Second     // between two writes; what a kill can take
 	ledgerTimeout  = 5 * time.Second // for one write
-	ledgerFarewell = time.Second     // for the last, which holds a stop up
+	ledgerFarewell = 3 * time.Second // for the last, which holds a stop up
 	ledgerBatch    = 64              // events in one write: below max.message.bytes whatever they hold
 	// ledgerTopicAfter is how long a broker runs before it asks for the topic, if no reader has. A cluster that lives
 	// for one test run never has it.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -29,18 +30,23 @@ func mustHold(t *testing.T, text string, words ...string) {
 // What is done to a topic and a group is there in order, each filter takes its part, and what was refused is no event.
 func TestEvents(t *testing.T) {
 	t.Parallel()
-	addr := startWithGroups(t).server.Addr("PLAINTEXT").String()
+	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
+	addr := n.server.Addr("PLAINTEXT").String()
 	stele := func(command string) string { return runAt(addr, lines(10), strings.Fields(command)...).out }
 	for _, command := range []string{"topic create orders", "produce orders", "config set --topic orders retention.ms=3600000",
-		"config set --topic orders retention.ms=never", "config set --broker 1 some.plugin.secret=hunter2", "consume orders -g billing -e"} {
+		"config set --topic orders retention.ms=never", "consume orders -g billing -e"} {
 		stele(command)
+	}
+	secret := []kadm.AlterConfig{{Name: "listener.name.plaintext.ssl.key.password", Value: new("hunter2")}}
+	if altered, err := kadm.NewClient(clientOf(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err != nil {
+		t.Fatal(altered, err)
 	}
 	for filter, want := range map[string][]ledger.Kind{
 		"--group billing":                    {ledger.MemberJoined, ledger.Rebalance, ledger.MemberLeft, ledger.Rebalance},
 		"--group billing --last 1":           {ledger.Rebalance},
 		"--topic orders --kind config,admin": {ledger.Admin, ledger.ConfigChange},
 		"--topic orders --partition 1":       {ledger.Admin, ledger.ConfigChange},
-		"--kind election":                    {ledger.Election},
+		"--kind election":                    {ledger.Election, ledger.Election}, // of t and orders, not of __consumer_offsets
 		"--topic orders --warnings":          nil,
 		"--node 2":                           nil,
 		"--since 1ns":                        nil,
@@ -58,7 +64,7 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed", "some.plugin.secret")
+	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed", "listener.name.plaintext.ssl.key.password")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}
@@ -71,20 +77,20 @@ func TestEvents(t *testing.T) {
 // --follow shows what happens after it began, and nothing twice.
 func TestEventsFollow(t *testing.T) {
 	t.Parallel()
-	addr := startWithGroups(t).server.Addr("PLAINTEXT").String()
+	addr := startWithGroups(t, "group.initial.rebalance.delay.ms=0").server.Addr("PLAINTEXT").String()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	out, status := new(lockedBuffer), make(chan int, 1)
 	go func() { status <- execute(ctx, []string{"events", "-f", "-b", addr}, strings.NewReader(""), out, out) }()
 	runAt(addr, "", "topic", "create", "orders")
-	until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "topic created") })
+	until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "orders: topic created") })
 	member, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup("next"), kgo.ConsumeTopics("orders"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer member.Close()
 	until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
-	if cancel(); <-status != 0 || strings.Count(out.String(), "topic created") != 1 {
+	if cancel(); <-status != 0 || strings.Count(out.String(), "orders: topic created") != 1 {
 		t.Error(out.String())
 	}
 }
