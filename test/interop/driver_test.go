@@ -54,6 +54,7 @@ type answer struct {
 	Error   string      `json:"error"`
 	Cannot  bool        `json:"cannot"` // the error is that the client has no way to do this
 	Records []record    `json:"records"`
+	Count   int         `json:"count"` // of the op end-stream: how many records were acknowledged
 	Admin   adminAnswer `json:"admin"`
 }
 

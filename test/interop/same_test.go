@@ -13,12 +13,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/test/reference"
 )
@@ -31,23 +31,24 @@ type three struct {
 	nodes [3]target
 	tools *toolbox
 	said  map[string]string // by the name of the step: status and normalised output
+	marks int               // how often caughtUp has left its mark
 }
 
+// bootstrap is the addresses of the nodes that run.
 func (c *three) bootstrap() string {
 	var all []string
 	for _, n := range c.nodes {
-		all = append(all, n.Addr())
+		if n.Pid() != 0 {
+			all = append(all, n.Addr())
+		}
 	}
 	return strings.Join(all, ",")
 }
 
-// clustersMade makes the names of directories differ.
-var clustersMade atomic.Int64
-
 // newThree makes the nodes of a cluster, not started, each with the same settings.
 func newThree(ctx context.Context, t *testing.T, kafka bool, more ...string) (*three, error) {
 	settings := []string{"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=0",
-		"broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500", "auto.leader.rebalance.enable=false"}
+		"broker.heartbeat.interval.ms=500", "auto.leader.rebalance.enable=false"}
 	c := &three{tools: newToolbox(t), said: map[string]string{}}
 	var voters []string
 	var foreign [3]*reference.Node
@@ -57,7 +58,7 @@ func newThree(ctx context.Context, t *testing.T, kafka bool, more ...string) (*t
 			n.logPath = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", i+1, t.Name()))
 			c.nodes[i] = n
 		} else {
-			n, err := reference.Reserve(filepath.Join(scratch, fmt.Sprintf("kafka-%d-of-%s-%d", i+1, t.Name(), clustersMade.Add(1))))
+			n, err := reference.Reserve(filepath.Join(scratch, fmt.Sprintf("kafka-%d-of-%s", i+1, t.Name())))
 			if err != nil {
 				return nil, err
 			}
@@ -117,6 +118,36 @@ func (c *three) settled(ctx context.Context, topic string, isr ...int32) error {
 		}
 		return last
 	})
+}
+
+// markName is the client id whose quota caughtUp changes.
+const markName = "caught-up"
+
+// caughtUp waits until each seed broker of the client has applied all that the controller had decided before the call, so
+// that it does not matter which of them a tool asks. It makes one more change, and waits for each to show that.
+func (c *three) caughtUp(ctx context.Context, cl *kgo.Client) error {
+	c.marks++
+	mark := kadm.AlterClientQuotaEntry{Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: new(markName)}},
+		Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: float64(c.marks)}}}
+	err := eventually(ctx, func() error {
+		altered, err := kadm.NewClient(cl).AlterClientQuotas(ctx, []kadm.AlterClientQuotaEntry{mark})
+		if err != nil {
+			return err
+		}
+		return altered[0].Err
+	})
+	req := kmsg.NewPtrDescribeClientQuotasRequest()
+	req.Components = []kmsg.DescribeClientQuotasRequestComponent{{EntityType: "client-id", Match: new(markName)}}
+	for _, broker := range cl.SeedBrokers() {
+		err = errors.Join(err, eventually(ctx, func() error {
+			resp, err := req.RequestWith(ctx, broker)
+			if err == nil && (len(resp.Entries) == 0 || resp.Entries[0].Values[0].Value != float64(c.marks)) {
+				err = errors.New("a broker is behind the controller")
+			}
+			return err
+		}))
+	}
+	return err
 }
 
 var (
@@ -191,7 +222,15 @@ func (c *three) do(ctx context.Context, files map[string]string, steps []toolSte
 	for _, n := range c.nodes {
 		controllers = append(controllers, n.ControllerAddr())
 	}
+	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(c.bootstrap(), ",")...))
+	if err != nil {
+		return err
+	}
+	defer cl.Close()
 	for _, s := range steps {
+		if err := c.caughtUp(ctx, cl); err != nil {
+			return fmt.Errorf("before %s: %w", s.name, err)
+		}
 		var args []string
 		for _, word := range strings.Fields(s.args) {
 			word = strings.NewReplacer("BOOTSTRAP", c.bootstrap(), "CONTROLLERS", strings.Join(controllers, ",")).Replace(word)
@@ -318,12 +357,42 @@ var healthy = []toolStep{
 		// The assignment of before is printed from a set.
 		return only(`Successfully|Current`)(text)
 	}},
+	{name: "reassign-done", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --list", wait: `No partition reassignments`},
 	{name: "reassign-verify", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file PLAN --verify", wait: `(?s)gone-0 is completed.*gone-1 is completed|gone-1 is completed.*gone-0 is completed`, ignore: sortedLines},
-	{name: "reassign-list", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --list"},
 	{name: "reassign-bad", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file BADPLAN --execute", fails: true},
 	{name: "reassign-cancel", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file PLAN --cancel", ignore: sortedLines},
 	{name: "describe-reassigned", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic gone"},
 }
+
+// throttled moves real data, under a throttle that keeps the move from ending until it is raised.
+var throttled = []toolStep{
+	// With the cluster's min.insync.replicas of 2 Kafka would keep the removed replica eligible (docs/differences.md).
+	{name: "heavy-create", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic heavy --replica-assignment 1 --config min.insync.replicas=1"},
+	{name: "heavy-fill", tool: "ProducerPerformance", args: "--bootstrap-server BOOTSTRAP --topic heavy --num-records 300 --record-size 100000 --throughput -1 --command-property acks=1",
+		ignore: only(`Exception`)},
+	// The proposal is drawn, unless there is one broker to choose from.
+	{name: "heavy-generate", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --generate --topics-to-move-json-file TOPICS --broker-list 2"},
+	{name: "heavy-not-begun", tool: "ReassignPartitionsCommand", args: heavyPlan + "--verify --preserve-throttles"},
+	{name: "heavy-fixed-factor", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file WIDER --execute --disallow-replication-factor-change",
+		fails: true, ignore: func(text string) string { return regexp.MustCompile(`(?m)^(heavy-0):.*`).ReplaceAllString(text, "$1") }},
+	{name: "heavy-execute", tool: "ReassignPartitionsCommand", args: heavyPlan + "--execute --throttle 1000"},
+	{name: "heavy-list", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --list", wait: `adding: 2`},
+	{name: "heavy-in-progress", tool: "ReassignPartitionsCommand", args: heavyPlan + "--verify"},
+	{name: "heavy-describe", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic heavy", ignore: only(`Partition: `)},
+	{name: "heavy-throttled-replicas", tool: "ConfigCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic heavy", ignore: sortedLines},
+	{name: "heavy-throttled-rates", tool: "ConfigCommand", args: "--bootstrap-server BOOTSTRAP --describe --broker 2", wait: `throttled\.rate`, ignore: sortedLines},
+	{name: "heavy-execute-twice", tool: "ReassignPartitionsCommand", args: heavyPlan + "--execute", fails: true},
+	{name: "heavy-cancel", tool: "ReassignPartitionsCommand", args: heavyPlan + "--cancel"},
+	{name: "heavy-cancelled", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic heavy"},
+	{name: "heavy-execute-again", tool: "ReassignPartitionsCommand", args: heavyPlan + "--execute --throttle 1000"},
+	{name: "heavy-faster", tool: "ConfigCommand", args: "--bootstrap-server BOOTSTRAP --alter --topic heavy --delete-config leader.replication.throttled.replicas,follower.replication.throttled.replicas"},
+	{name: "heavy-done", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --list", wait: `No partition reassignments`},
+	{name: "heavy-verify", tool: "ReassignPartitionsCommand", args: heavyPlan + "--verify"},
+	{name: "heavy-moved", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic heavy"},
+	{name: "heavy-offsets", tool: "GetOffsetShell", args: "--bootstrap-server BOOTSTRAP --topic heavy", wait: `heavy:0:300`},
+}
+
+const heavyPlan = "--bootstrap-server BOOTSTRAP --reassignment-json-file HEAVY "
 
 // quorumText keeps of the quorum's status which fields there are and who votes and observes.
 func quorumText(text string) string {
@@ -368,7 +437,7 @@ func TestToolsMeanTheSame(t *testing.T) {
 	if onKafka() {
 		t.Skip("both clusters are there anyway")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
 	if _, err := binary(); err != nil {
 		t.Fatal(err)
@@ -377,7 +446,11 @@ func TestToolsMeanTheSame(t *testing.T) {
 	for name, text := range map[string]string{
 		"PLAN":    `{"version":1,"partitions":[{"topic":"gone","partition":0,"replicas":[1,2]},{"topic":"gone","partition":1,"replicas":[3,1,2]}]}`,
 		"BADPLAN": `{"version":1,"partitions":[{"topic":"gone","partition":0,"replicas":[1,9]}]}`,
-		"ELECT":   `{"partitions":[{"topic":"a","partition":0},{"topic":"a","partition":1}]}`,
+		// As `stele partition reassign plan` saves it, with two fields that Kafka's tool does not know.
+		"HEAVY":  `{"version":1,"throttle":1000,"partitions":[{"topic":"heavy","partition":0,"before":[1],"replicas":[2]}]}`,
+		"WIDER":  `{"version":1,"partitions":[{"topic":"heavy","partition":0,"replicas":[1,2]}]}`,
+		"TOPICS": `{"version":1,"topics":[{"topic":"heavy"}]}`,
+		"ELECT":  `{"partitions":[{"topic":"a","partition":0},{"topic":"a","partition":1}]}`,
 	} {
 		files[name] = filepath.Join(t.TempDir(), name)
 		if err := os.WriteFile(files[name], []byte(text), 0o644); err != nil {
@@ -385,22 +458,6 @@ func TestToolsMeanTheSame(t *testing.T) {
 		}
 	}
 	said, err := bothSay(ctx, t, files)
-	if err == nil && !maps.Equal(said[0], said[1]) {
-		// What a tool shows may come a little later on one of them: only what differs again is a difference.
-		var again [2]map[string]string
-		if again, err = bothSay(ctx, t, files); err == nil {
-			for name, text := range again[1] {
-				if again[0][name] == text {
-					said[0][name], said[1][name] = text, text
-				}
-			}
-		}
-	}
-	var judge *referenceError
-	if errors.As(err, &judge) {
-		t.Logf("nothing was compared: %v", err) // three nodes of Java beside everything else may be too much for a machine
-		return
-	}
 	if err != nil {
 		t.Error(err)
 		results.add("kafka-tools", "same-meaning", false)
@@ -416,11 +473,11 @@ func TestToolsMeanTheSame(t *testing.T) {
 			t.Errorf("%s:\n--- Apache Kafka\n%s\n--- Stele\n%s", name, kafka, stele)
 		}
 	}
+	if steps := len(slices.Concat(healthy, throttled, wounded, healed)); len(said[1]) <= steps {
+		t.Errorf("%d outputs of %d steps and the metadata log", len(said[1]), steps)
+	}
 	t.Logf("%d outputs compared", len(said[1]))
 }
-
-// A referenceError says that the three nodes of Apache Kafka, which are the judge, did not get through.
-type referenceError struct{ error }
 
 // bothSay runs every step against three nodes of Stele and three of Apache Kafka, at the same time, and gives what the tools
 // said of the one and of the other.
@@ -435,34 +492,26 @@ func bothSay(ctx context.Context, t *testing.T, files map[string]string) (said [
 		}
 		clusters[i] = c
 		both.Go(func() {
-			switch err := c.live(ctx, files); {
-			case err == nil:
-			case i == 1:
-				errs[i] = &referenceError{err}
-			default:
+			if err := c.live(ctx, files); err != nil {
 				errs[i] = fmt.Errorf("three nodes of %s: %w", kind, err)
 			}
 		})
 	}
 	both.Wait()
-	said = [2]map[string]string{clusters[0].said, clusters[1].said}
-	if errs[0] != nil {
-		return said, errs[0]
-	}
-	return said, errs[1]
+	return [2]map[string]string{clusters[0].said, clusters[1].said}, errors.Join(errs[:]...)
 }
 
 // live takes a cluster from its start to its end.
 func (c *three) live(ctx context.Context, files map[string]string) error {
 	start := func(_ int, n target) error {
-		limited, cancel := context.WithTimeout(ctx, 90*time.Second)
+		limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		defer cancel()
 		return n.Start(limited)
 	}
 	if err := c.each(start); err != nil {
 		return err
 	}
-	if err := c.do(ctx, files, healthy); err != nil {
+	if err := c.do(ctx, files, slices.Concat(healthy, throttled)); err != nil {
 		return err
 	}
 	c.nodes[2].Kill()
@@ -483,8 +532,9 @@ func (c *three) live(ctx context.Context, files map[string]string) error {
 	if err := c.do(ctx, files, healed); err != nil {
 		return err
 	}
-	if err := c.each(func(_ int, n target) error { return n.Stop() }); err != nil {
-		return err
+	// No clean stop: the last node of Kafka's would wait minutes for a quorum to let it go.
+	for _, n := range c.nodes {
+		n.Kill()
 	}
 	return c.dump()
 }
@@ -504,7 +554,7 @@ func (c *three) dump() error {
 	record := regexp.MustCompile(`\{"type":"([A-Z_]+)","version":(\d+),.*`)
 	for line := range strings.Lines(out) {
 		match := record.FindStringSubmatch(strings.TrimSpace(line))
-		if match == nil || strings.Contains(line, "__consumer_offsets") {
+		if match == nil || strings.Contains(line, "__consumer_offsets") || strings.Contains(line, markName) {
 			continue
 		}
 		kinds[match[1]] = append(kinds[match[1]], c.normal(match[0]))

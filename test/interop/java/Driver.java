@@ -16,6 +16,7 @@ import java.util.Map;
 import java.util.Properties;
 import java.util.Set;
 import java.util.concurrent.Future;
+import java.util.concurrent.FutureTask;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.AlterConfigOp;
 import org.apache.kafka.clients.admin.ConfigEntry;
@@ -45,6 +46,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 public class Driver {
     static final ObjectMapper JSON = new ObjectMapper();
     static final Map<String, Member> MEMBERS = new HashMap<>();
+    static Stream stream;
 
     public static void main(String[] args) throws Exception {
         PrintStream out = new PrintStream(System.out, true, StandardCharsets.UTF_8);
@@ -74,6 +76,11 @@ public class Driver {
             case "join":
                 MEMBERS.put(r.get("member").asText(), new Member(r));
                 return JSON.createObjectNode();
+            case "stream":
+                stream = new Stream(r);
+                return JSON.createObjectNode();
+            case "end-stream":
+                return stream.end();
             case "records":
                 return MEMBERS.get(r.get("member").asText()).records();
             case "leave":
@@ -145,6 +152,35 @@ public class Driver {
         ObjectNode answer = JSON.createObjectNode();
         answer.set("offsets", offsets);
         return answer;
+    }
+
+    /** A producer with default settings that sends 0, 1, 2, ... to "count" partitions in turn until it is ended. */
+    static class Stream {
+        final FutureTask<Integer> task;
+        volatile boolean ending;
+
+        Stream(JsonNode r) {
+            task = new FutureTask<>(() -> {
+                List<Future<RecordMetadata>> sent = new ArrayList<>();
+                try (Producer<byte[], byte[]> p = new KafkaProducer<>(config(r), new ByteArraySerializer(), new ByteArraySerializer())) {
+                    for (int n = 0; !ending; n++) {
+                        byte[] value = Integer.toString(n).getBytes(StandardCharsets.UTF_8);
+                        sent.add(p.send(new ProducerRecord<>(r.get("topic").asText(), n % r.get("count").asInt(), null, value)));
+                        Thread.sleep(10);
+                    }
+                }
+                for (Future<RecordMetadata> f : sent) {
+                    f.get();
+                }
+                return sent.size();
+            });
+            new Thread(task).start();
+        }
+
+        ObjectNode end() throws Exception {
+            ending = true;
+            return JSON.createObjectNode().put("count", task.get());
+        }
     }
 
     static Consumer<byte[], byte[]> consumer(JsonNode r, String... settings) {

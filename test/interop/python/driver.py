@@ -60,6 +60,31 @@ def produce(request):
     return {"offsets": offsets}
 
 
+class Stream:
+    """An idempotent producer that sends 0, 1, 2, ... to "count" partitions in turn until it is ended."""
+
+    def start(self, request):
+        self.ending, self.outcomes, self.sent = threading.Event(), [], 0
+        self.producer = Producer(config(request, enable_idempotence=True))
+        self.thread = threading.Thread(target=self.run, args=(request["topic"], request["count"]), daemon=True)
+        self.thread.start()
+        return {}
+
+    def run(self, topic, partitions):
+        while not self.ending.wait(0.01):
+            self.producer.produce(topic, str(self.sent), partition=self.sent % partitions, on_delivery=lambda err, _: self.outcomes.append(err))
+            self.sent += 1
+            self.producer.poll(0)
+
+    def end(self, _):
+        self.ending.set()
+        self.thread.join()
+        self.producer.flush(60)
+        if self.outcomes != [None] * self.sent:
+            raise RuntimeError("%d of %d answered: %s" % (len(self.outcomes), self.sent, {str(e) for e in self.outcomes}))
+        return {"count": self.sent}
+
+
 def plain(msg):
     kind, timestamp = msg.timestamp()
     timestamp = -1 if kind == TIMESTAMP_NOT_AVAILABLE else timestamp
@@ -131,6 +156,7 @@ class Member:
             config(request, group_id=request["group"], auto_offset_reset="earliest", enable_auto_commit=False)
         )
         self.consumer.subscribe([request["topic"]])
+        self.commits = "enable.auto.commit" not in (request.get("config") or {})
         self.seen, self.failure, self.leaving = [], None, False
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
@@ -141,7 +167,8 @@ class Member:
                 msg = poll(self.consumer, 0.05)
                 if msg is not None:
                     self.seen.append(plain(msg))
-                    self.consumer.commit(message=msg, asynchronous=False)
+                    if self.commits:
+                        self.consumer.commit(message=msg, asynchronous=False)
         except Exception as e:
             self.failure = str(e)
         finally:
@@ -229,4 +256,5 @@ def admin(request):
 
 
 if __name__ == "__main__":
-    lines.serve(produce, consume, group, admin, Member)
+    stream = Stream()
+    lines.serve(produce, consume, group, admin, Member, {"stream": stream.start, "end-stream": stream.end})

@@ -35,9 +35,9 @@ def plain(partition, offset, timestamp, key, value, headers):
     }
 
 
-def serve(produce, consume, group, admin, member):
+def serve(produce, consume, group, admin, member, more=None):
     """Answers requests with these functions until there are no more. member starts a member of a group, which has
-    the methods records and leave."""
+    the methods records and leave. more holds the ops that only this client has."""
     members = {}
 
     def join(request):
@@ -52,6 +52,7 @@ def serve(produce, consume, group, admin, member):
         "join": join,
         "records": lambda r: members[r["member"]].records(),
         "leave": lambda r: members.pop(r["member"]).leave(),
+        **(more or {}),
     }
     for line in sys.stdin:
         request = json.loads(line)
