@@ -51,8 +51,8 @@ chaos: ## kill -9 loops and full disks on real processes; needs root; MINUTES=n 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
 	test/sim/mutants.sh
 
-bench: ## ratios against Apache Kafka, side by side
-	bench/run.sh
+bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
+	bench/run.sh -rows '$(ROWS)'
 
 fuzz: ## every fuzz target for FUZZTIME (default 10s) each
 	test/fuzz.sh

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -24,24 +25,39 @@ type member interface {
 	Addr() string
 	Start(ctx context.Context) error
 	Kill()
+	Stop() error
+	Pid() int
+	Data() string
 }
 
-// trio is three nodes of either kind, with default settings.
+// trioSettings are all that differs from the defaults.
+var trioSettings = []string{deleteSoon, "transaction.state.log.replication.factor=3", "transaction.state.log.min.isr=2"}
+
+// trio is three nodes of either kind.
 type trio struct {
 	kind    string
 	members [3]member
 	dir     string
 	client  *kgo.Client
+	topics  int // how many withTopics has made
 }
 
 // steleMember is one of three nodes of Stele.
 type steleMember struct {
-	process
-	b        *bench
+	stele
 	settings []string
 }
 
 func (m *steleMember) Addr() string { return m.addr() }
+func (m *steleMember) Pid() int     { return m.pid() }
+func (m *steleMember) Data() string { return m.data() }
+
+func (m *steleMember) Stop() error {
+	err := m.cmd.Process.Signal(syscall.SIGTERM)
+	<-m.done
+	return err
+}
+
 func (m *steleMember) Kill() {
 	if m.cmd != nil {
 		m.kill()
@@ -50,7 +66,7 @@ func (m *steleMember) Kill() {
 
 func (m *steleMember) Start(context.Context) error {
 	args := []string{"serve", "--data-dir", filepath.Join(m.dir, "data")}
-	for _, s := range m.settings {
+	for _, s := range append(m.settings, trioSettings...) {
 		args = append(args, "--set", s)
 	}
 	return m.start(exec.Command(m.b.stele, args...))
@@ -68,13 +84,13 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 	for i := range c.members {
 		id := i + 1
 		if kind == "stele" {
-			m := &steleMember{b: b, process: process{cpu: -1}}
-			if err := m.fresh(b); err != nil {
+			m := &steleMember{stele: stele{b: b, process: process{cpu: -1}}}
+			if err := m.format(); err != nil {
 				return nil, err
 			}
 			voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", id, m.cport))
 			formats = append(formats, func(voters string) error {
-				m.settings = []string{fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", m.Addr(), m.cport), "http.listen=",
+				m.settings = []string{fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", m.Addr(), m.cport), "http.listen=" + m.httpAddr(),
 					fmt.Sprintf("node.id=%d", id), "cluster.id=bench", "controller.quorum.voters=" + voters}
 				return nil
 			})
@@ -86,7 +102,7 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 			}
 			voters = append(voters, fmt.Sprintf("%d@%s", id, n.ControllerAddr()))
 			formats = append(formats, func(voters string) error {
-				return n.Format(b.ctx, "c3RlbGUtYW5kLWthZmthQQ", fmt.Sprintf("node.id=%d", id), "controller.quorum.voters="+voters)
+				return n.Format(b.ctx, "c3RlbGUtYW5kLWthZmthQQ", append([]string{fmt.Sprintf("node.id=%d", id), "controller.quorum.voters=" + voters}, trioSettings...)...)
 			})
 			c.members[i] = n
 		}
@@ -302,27 +318,39 @@ func (c *trio) ledBy(ctx context.Context, topic string, broker int32) ([]*kgo.Re
 	return nil, fmt.Errorf("three nodes of %s: broker %d does not lead its share of %s", c.kind, broker, topic)
 }
 
-// trios measures three nodes of either kind, which live through all rounds; one cluster idles while the other is measured.
-func (b *bench) trios(measure func(c *trio, round int) (map[string]float64, error)) ([]sample, error) {
-	os.Setenv("STELE_REFERENCE_SERVER_JVM", kafkaJVM)
-	kinds := []string{"stele"}
-	if b.kafka {
-		kinds = append(kinds, "kafka")
+// startTrios starts three nodes of either kind unless they run: they live through all their rows.
+func (b *bench) startTrios() error {
+	if b.clusters != nil {
+		return nil
 	}
-	var clusters []*trio
-	for _, kind := range kinds {
-		c, err := b.newTrio(kind)
+	os.Setenv("STELE_REFERENCE_SERVER_JVM", kafkaJVM)
+	for _, s := range b.servers(-1) {
+		c, err := b.newTrio(s.name())
 		if err != nil {
-			return nil, err
+			return err
 		}
-		defer c.stop()
-		clusters = append(clusters, c)
+		b.clusters = append(b.clusters, c)
+	}
+	return nil
+}
+
+func (b *bench) stopTrios() {
+	for _, c := range b.clusters {
+		c.stop()
+	}
+	b.clusters = nil
+}
+
+// trios measures the clusters round by round; one idles while the other is measured.
+func (b *bench) trios(measure func(c *trio, round int) (map[string]float64, error)) ([]sample, error) {
+	if err := b.startTrios(); err != nil {
+		return nil, err
 	}
 	var samples []sample
 	for round := range b.rounds {
 		s := sample{}
-		for i := range clusters {
-			c := clusters[(i+round)%len(clusters)]
+		for i := range b.clusters {
+			c := b.clusters[(i+round)%len(b.clusters)]
 			values, err := measure(c, round)
 			if err != nil {
 				return nil, err

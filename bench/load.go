@@ -20,14 +20,17 @@ import (
 )
 
 // replayed runs a job of the replaying generator, on the first processor.
-func (b *bench) replayed(job replay.Job) (*replay.Result, error) {
+func (b *bench) replayed(job replay.Job) (*replay.Result, error) { return replayOn(job, 0) }
+
+// replayOn runs a job on one processor, or on any for -1.
+func replayOn(job replay.Job, cpu int) (*replay.Result, error) {
 	cmd, err := generator(job)
 	if err != nil {
 		return nil, err
 	}
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs
-	if err := startOn(cmd, 0); err != nil {
+	if err := startOn(cmd, cpu); err != nil {
 		return nil, err
 	}
 	if err := cmd.Wait(); err != nil {

@@ -30,6 +30,8 @@ type bench struct {
 	profile string
 	json    string
 	rows    []row
+
+	clusters []*trio // while the rows of three nodes are measured
 }
 
 func main() {
@@ -109,7 +111,7 @@ func (b *bench) run(rep *report) (err error) {
 	for _, mode := range []struct {
 		fixture fixture
 		cpu     int // of the servers, -1 any
-	}{{own, -1}, {bound, 1}, {free, -1}} {
+	}{{own, -1}, {bound, 1}, {free, -1}, {three, -1}} {
 		var rows []row
 		for _, r := range b.rows {
 			if r.fixture == mode.fixture {
@@ -132,7 +134,8 @@ func (b *bench) run(rep *report) (err error) {
 
 func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 	var servers []server
-	if f != own {
+	defer b.stopTrios()
+	if f == bound || f == free {
 		started, stop, err := b.start(cpu)
 		if err != nil {
 			return err

@@ -79,9 +79,13 @@ func (f figure) plain() figure {
 	return f
 }
 
-// steleAtLeast is about Stele's own value.
+// steleAtLeast and steleAtMost are about Stele's own value.
 func (f figure) steleAtLeast(v float64) figure {
 	return f.want(fmt.Sprintf(">= %.3g", v), median(f.Stele) >= v)
+}
+
+func (f figure) steleAtMost(v float64) figure {
+	return f.want(fmt.Sprintf("<= %.4g", v), median(f.Stele) <= v)
 }
 
 type rowReport struct {
@@ -138,7 +142,7 @@ func (r *report) add(of row, figures []figure) {
 // markdown writes a table for each section. A ratio in bold misses its reach.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
-	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionCluster} {
+	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionReplicated, sectionPauses, sectionCluster} {
 		var rows []rowReport
 		var columns []figure
 		for _, row := range r.Rows {

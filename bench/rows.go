@@ -13,6 +13,7 @@ const (
 	own   fixture = iota // the row starts its own
 	bound                // both bound to one core; the generator has the other
 	free                 // both on all cores, which they share with their clients
+	three                // three nodes of each, on all cores
 )
 
 // row is one line of the table.
@@ -41,14 +42,16 @@ type reach struct {
 
 // The sections of the table.
 const (
-	sectionProduce = "Produce, replayed: the broker on one core, the generator on the other"
-	sectionConsume = "Consume, replayed: the broker on one core, the generator on the other"
-	sectionFlush   = "Durable produce: flush.messages=1, the broker on one core, the generator on the other"
-	sectionCompact = "Compaction: the broker on one core"
-	sectionTools   = "Kafka's own tools, on the same two cores as the broker"
-	sectionLatency = "End-to-end latency, ms"
-	sectionProcess = "Starts and memory"
-	sectionCluster = "Three nodes, each broker and controller, default settings"
+	sectionProduce    = "Produce, replayed: the broker on one core, the generator on the other"
+	sectionConsume    = "Consume, replayed: the broker on one core, the generator on the other"
+	sectionFlush      = "Durable produce: flush.messages=1, the broker on one core, the generator on the other"
+	sectionCompact    = "Compaction: the broker on one core"
+	sectionTools      = "Kafka's own tools, on the same two cores as the broker"
+	sectionLatency    = "End-to-end latency, ms"
+	sectionProcess    = "Starts and memory"
+	sectionReplicated = "Replicated produce: three nodes and their clients on all cores, three replicas, acks=all"
+	sectionPauses     = "Three replicas: what a producer of 1,000 records a second waits, ms"
+	sectionCluster    = "Three nodes, each broker and controller, default settings"
 )
 
 func allRows(every bool) []row {
@@ -59,9 +62,9 @@ func allRows(every bool) []row {
 		{name: "clean restart with 8,000 partitions: to the first acknowledged write, memory", section: sectionProcess, measure: (*bench).manyRow},
 		{name: "clean restart with 20,000 partitions, Stele alone", section: sectionProcess, measure: (*bench).mostRow},
 	}
-	rows = append(rows,
-		row{name: "kill -9 of the active controller to the next created topic", section: sectionCluster, measure: (*bench).controllerFailover},
-		row{name: fmt.Sprintf("kill -9 of a broker to an acknowledged write in each of the partitions it led (of %d)", failoverPartitions), section: sectionCluster, measure: (*bench).brokerDeath})
+	rows = append(append(rows, replicatedRows()...),
+		row{name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three, measure: (*bench).controllerFailover},
+		row{name: fmt.Sprintf("kill -9 of a broker to an acknowledged write in each of the partitions it led (of %d)", failoverPartitions), section: sectionCluster, fixture: three, measure: (*bench).brokerDeath})
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

@@ -139,13 +139,17 @@ func (s *stele) format() (err error) {
 	return s.fresh(s.b)
 }
 
-func (s *stele) exec() error {
-	listen := ""
-	if s.http != 0 {
-		listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(s.http))
+// httpAddr is where profiles are served, "" for nowhere.
+func (s *stele) httpAddr() string {
+	if s.http == 0 {
+		return ""
 	}
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(s.http))
+}
+
+func (s *stele) exec() error {
 	return s.start(exec.Command(s.b.stele, "serve", "--data-dir", filepath.Join(s.dir, "data"),
-		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set", "http.listen="+listen, "--set", deleteSoon))
+		"--set", fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", s.port, s.cport), "--set", "http.listen="+s.httpAddr(), "--set", deleteSoon))
 }
 
 type kafka struct {

@@ -1,0 +1,101 @@
+package main
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// pausePartitions is how many partitions of one leader the producer writes to in turn.
+const pausePartitions = 6
+
+// waits sends a record of 1 KiB every millisecond, whatever becomes of those before, while something happens, and says how
+// long they waited for their acknowledgement. A record that fails is an error.
+func (b *bench) waits(c *trio, topic string, meanwhile func() error) (map[string]float64, error) {
+	client, err := c.producer(kgo.DefaultProduceTopic(topic), kgo.ProducerLinger(0), kgo.MaxBufferedRecords(1<<20))
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	if err := client.ProduceSync(b.ctx, &kgo.Record{}).FirstErr(); err != nil {
+		return nil, err
+	}
+	var waited []float64 // the client calls back one at a time
+	var failure error
+	var answers sync.WaitGroup
+	happened := make(chan error, 1)
+	go func() { happened <- meanwhile() }()
+	value, tick := make([]byte, 1<<10), time.Tick(time.Millisecond)
+	for i := int32(0); i == 0 || len(happened) == 0; i++ {
+		<-tick
+		sent := time.Now()
+		answers.Add(1)
+		client.Produce(b.ctx, &kgo.Record{Partition: i % pausePartitions, Value: value}, func(_ *kgo.Record, err error) {
+			defer answers.Done()
+			if waited = append(waited, ms(time.Since(sent))); err != nil {
+				failure = err
+			}
+		})
+	}
+	answers.Wait()
+	slices.Sort(waited)
+	return map[string]float64{"p50": median(waited), "p99": waited[len(waited)*99/100], "longest": slices.Max(waited)}, errors.Join(<-happened, failure)
+}
+
+func (b *bench) steadyLatency(_ []server, r *row) ([]figure, error) {
+	samples, err := b.warmTrios(r, pausePartitions, ledByEach[:1], func(c *trio, topics []string) (map[string]float64, error) {
+		return b.waits(c, topics[0], func() error {
+			time.Sleep(time.Duration(b.seconds * float64(time.Second)))
+			return nil
+		})
+	})
+	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(0.5), makeFigure("longest", "longest", samples)}, err
+}
+
+// leaderFault measures waits while the leader, which is not the active controller, is taken away, replaced, and brought back
+// until it is in sync.
+func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
+	return b.trios(func(c *trio, _ int) (map[string]float64, error) {
+		quorum, err := c.quorum(b.ctx)
+		if err != nil {
+			return nil, err
+		}
+		id := quorum.LeaderID%3 + 1
+		return b.withTopics(c, pausePartitions, [][]int32{ledFrom(id)}, func(topics []string) (map[string]float64, error) {
+			replaced := func() (bool, error) {
+				req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topics[0]}}}
+				resp, err := req.RequestWith(b.ctx, c.client.Broker(int(quorum.LeaderID)))
+				return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
+			}
+			return b.waits(c, topics[0], func() error {
+				return errors.Join(away(c.members[id-1]), b.until("another leader", replaced), back(c.members[id-1]), c.whole(b.ctx))
+			})
+		})
+	})
+}
+
+func (b *bench) restartMember(m member) error { return m.Start(b.ctx) }
+
+// leaderHangs leaves no closed connection as evidence: both kinds wait for the same session to end.
+func (b *bench) leaderHangs(_ []server, _ *row) ([]figure, error) {
+	send := func(signal syscall.Signal) func(member) error {
+		return func(m member) error { return syscall.Kill(m.Pid(), signal) }
+	}
+	samples, err := b.leaderFault(send(syscall.SIGSTOP), send(syscall.SIGCONT))
+	return []figure{makeFigure("longest", "longest", samples).atMost(1)}, err
+}
+
+func (b *bench) leaderRestarts(_ []server, _ *row) ([]figure, error) {
+	samples, err := b.leaderFault(member.Stop, b.restartMember)
+	return []figure{makeFigure("p99", "p99", samples).steleAtMost(200), makeFigure("longest", "longest", samples)}, err
+}
+
+func (b *bench) leaderKilled(_ []server, _ *row) ([]figure, error) {
+	samples, err := b.leaderFault(func(m member) error { m.Kill(); return nil }, b.restartMember)
+	return []figure{makeFigure("longest", "longest", samples).steleAtMost(1500)}, err
+}

@@ -1,0 +1,283 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/bench/replay"
+)
+
+// replicatedRows end with those that restart a node, which leaves a JVM cold.
+func replicatedRows() []row {
+	rows := []row{
+		{name: "18 partitions, a connection to each broker, batch 16 KiB", section: sectionReplicated, measure: (*bench).replicatedProduce,
+			load: load{partitions: 6, conns: 3}, reach: reach{cpuAtMost: 0.6, rateAtLeast: 1}},
+		{name: "one partition, one connection, batch 16 KiB, 5 in flight", section: sectionReplicated, measure: (*bench).replicatedProduce,
+			load: load{partitions: 1, conns: 1}, reach: reach{cpuAtMost: 0.6, rateAtLeast: 3}},
+		{name: "transactions of 1,000 records of 1 KiB, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 1 << 10}},
+		{name: "transactions of 1,000 records of 100 B, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 100}},
+		{name: "a new replica catches up", section: sectionReplicated, measure: (*bench).catchUp},
+		{name: "all is well", section: sectionPauses, measure: (*bench).steadyLatency},
+		{name: "the leader hangs until its session ends", section: sectionPauses, measure: (*bench).leaderHangs},
+		{name: "controlled restart of the leader", section: sectionPauses, measure: (*bench).leaderRestarts},
+		{name: "kill -9 of the leader", section: sectionPauses, measure: (*bench).leaderKilled},
+	}
+	for i := range rows {
+		rows[i].name, rows[i].fixture = "replicated: "+rows[i].name, three
+	}
+	return rows
+}
+
+// ledFrom is all three brokers, beginning with one.
+func ledFrom(leader int32) []int32 { return []int32{leader, leader%3 + 1, (leader+1)%3 + 1} }
+
+// ledByEach has a list of replicas for each broker as the leader.
+var ledByEach = [][]int32{ledFrom(1), ledFrom(2), ledFrom(3)}
+
+// withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first record.
+func (b *bench) withTopics(c *trio, partitions int, replicas [][]int32, measure func(topics []string) (map[string]float64, error)) (map[string]float64, error) {
+	req := kmsg.NewPtrCreateTopicsRequest()
+	var topics []string
+	var first []*kgo.Record
+	for _, brokers := range replicas {
+		c.topics++
+		t := kmsg.CreateTopicsRequestTopic{Topic: fmt.Sprint("replicated", c.topics), NumPartitions: -1, ReplicationFactor: -1}
+		for p := range int32(partitions) {
+			t.ReplicaAssignment = append(t.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: brokers})
+			first = append(first, &kgo.Record{Topic: t.Topic, Partition: p})
+		}
+		req.Topics, topics = append(req.Topics, t), append(topics, t.Topic)
+	}
+	resp, err := req.RequestWith(b.ctx, c.client)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range resp.Topics {
+		if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
+			return nil, fmt.Errorf("create %s: %w", t.Topic, err)
+		}
+	}
+	if err := c.client.ProduceSync(b.ctx, first...).FirstErr(); err != nil {
+		return nil, err
+	}
+	values, err := measure(topics)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.kind, err)
+	}
+	c.client.PurgeTopicsFromClient(topics...)
+	if _, err := kadm.NewClient(c.client).DeleteTopics(b.ctx, topics...); err != nil {
+		return nil, err
+	}
+	return values, b.until("files of "+c.kind+" gone", func() (bool, error) {
+		for _, m := range c.members {
+			if left, err := filepath.Glob(filepath.Join(m.Data(), "replicated*")); err != nil || len(left) > 0 {
+				return false, err
+			}
+		}
+		return true, nil
+	})
+}
+
+// warmRounds is how often a load runs for nothing before it is measured: three JVMs compile on the cores they work on.
+const warmRounds = 4
+
+// warmTrios measures the clusters warm, each time on new topics.
+func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure func(c *trio, topics []string) (map[string]float64, error)) ([]sample, error) {
+	once := func(c *trio, round int) (map[string]float64, error) {
+		return b.withTopics(c, partitions, replicas, func(topics []string) (map[string]float64, error) {
+			for i, m := range c.members {
+				if s, ok := m.(*steleMember); ok && b.profile != "" && round == 0 {
+					defer b.profiled(&s.stele, fmt.Sprint(r.name, " node ", i+1))()
+				}
+			}
+			return measure(c, topics)
+		})
+	}
+	if err := b.startTrios(); err != nil {
+		return nil, err
+	}
+	for range warmRounds {
+		for _, c := range b.clusters {
+			if _, err := once(c, -1); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return b.trios(once)
+}
+
+// costOf runs work, and adds to its result the processor time of all three nodes.
+func (c *trio) costOf(work func(*replay.Result) error) (map[string]float64, error) {
+	var r replay.Result
+	count := func(sign float64) (errs error) {
+		for _, m := range c.members {
+			used, err := probe.CPU(m.Pid())
+			r.BrokerCPU, errs = r.BrokerCPU+sign*used.Seconds(), errors.Join(errs, err)
+		}
+		return errs
+	}
+	err := errors.Join(count(-1), work(&r), count(+1))
+	values := throughput(&r)
+	values["requests"] = float64(r.Requests) / r.Seconds
+	return values, err
+}
+
+// produceJob replays batches of 16 KiB on one connection.
+func produceJob(leader member, topic string, partitions int, seconds float64, bytes int64) replay.Job {
+	return replay.Job{Kind: replay.Produce, Addr: leader.Addr(), Topic: topic, Partitions: partitions, RecordSize: 1 << 10, BatchSize: 16 << 10,
+		Acks: -1, Conns: 1, Seconds: seconds, Bytes: bytes}
+}
+
+// replicatedProduce replays to as many leaders as the load has connections. A byte counts once, though it is stored three times.
+func (b *bench) replicatedProduce(_ []server, r *row) ([]figure, error) {
+	samples, err := b.warmTrios(r, r.load.partitions, ledByEach[:r.load.conns], func(c *trio, topics []string) (map[string]float64, error) {
+		return c.costOf(func(total *replay.Result) error {
+			var generators errgroup.Group
+			results := make([]*replay.Result, len(topics))
+			for i, topic := range topics {
+				generators.Go(func() (err error) {
+					results[i], err = replayOn(produceJob(c.members[i], topic, r.load.partitions, b.seconds, b.bytes/2/int64(len(topics))), -1)
+					return err
+				})
+			}
+			if err := generators.Wait(); err != nil {
+				return err
+			}
+			for _, one := range results {
+				total.Bytes, total.Seconds = total.Bytes+one.Bytes, max(total.Seconds, one.Seconds)
+			}
+			return nil
+		})
+	})
+	return r.throughputFigures(samples)[:2], err
+}
+
+// producer is franz-go, idempotent, with the pause between retries that the Java client begins with.
+func (c *trio) producer(options ...kgo.Opt) (*kgo.Client, error) {
+	const backoff = 100 * time.Millisecond
+	return kgo.NewClient(append(options, kgo.SeedBrokers(c.members[0].Addr(), c.members[1].Addr(), c.members[2].Addr()),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()),
+		kgo.MetadataMinAge(backoff), kgo.RetryBackoffFn(func(int) time.Duration { return backoff }))...)
+}
+
+// transactions commits one transaction after the other, each over three partitions with three leaders.
+func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
+	const perTransaction = 1000
+	value := replay.Value(rand.New(rand.NewPCG(1, 2)), r.load.record)
+	samples, err := b.warmTrios(r, 1, ledByEach, func(c *trio, topics []string) (map[string]float64, error) {
+		client, err := c.producer(kgo.TransactionalID("bench"))
+		if err != nil {
+			return nil, err
+		}
+		defer client.Close()
+		commit := func() error {
+			if err := client.BeginTransaction(); err != nil {
+				return err
+			}
+			var outcome kgo.FirstErrPromise
+			for i := range perTransaction {
+				client.Produce(b.ctx, &kgo.Record{Topic: topics[i%len(topics)], Value: value}, outcome.Promise())
+			}
+			return errors.Join(client.Flush(b.ctx), outcome.Err(), client.EndTransaction(b.ctx, kgo.TryCommit))
+		}
+		if err := commit(); err != nil { // which finds the coordinator and the leaders
+			return nil, err
+		}
+		return c.costOf(func(total *replay.Result) (err error) {
+			for began := time.Now(); err == nil && total.Seconds < b.seconds; total.Seconds = time.Since(began).Seconds() {
+				err = commit()
+				total.Requests++
+				total.Bytes += perTransaction * int64(len(value))
+			}
+			return err
+		})
+	})
+	return []figure{makeFigure("cpu", "broker CPU s/GB", samples).atMost(0.6), makeFigure("requests", "transactions/s", samples).atLeast(1.5)}, err
+}
+
+// catchUp adds a replica to a partition and measures from its first byte to its last, beside a bare copy of the same file.
+func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
+	samples, err := b.warmTrios(r, 1, [][]int32{{1}}, func(c *trio, topics []string) (map[string]float64, error) {
+		if _, err := replayOn(produceJob(c.members[0], topics[0], 1, 60, b.bytes/2), -1); err != nil {
+			return nil, err
+		}
+		segment := func(m member) string { return filepath.Join(m.Data(), topics[0]+"-0", "00000000000000000000.log") }
+		size, bare, err := bareCopy(segment(c.members[0]), filepath.Join(b.scratch, "copy"))
+		if err != nil {
+			return nil, err
+		}
+		if _, err := kadm.NewClient(c.client).AlterPartitionAssignments(b.ctx, kadm.AlterPartitionAssignmentsReq{topics[0]: {0: {1, 2}}}); err != nil {
+			return nil, err
+		}
+		has := int64(0)
+		reaches := func(want int64) error {
+			return b.until("the new replica", func() (bool, error) {
+				if info, err := os.Stat(segment(c.members[1])); err == nil {
+					has = info.Size()
+				}
+				return has >= want, nil
+			})
+		}
+		if err := reaches(1); err != nil {
+			return nil, err
+		}
+		values, err := c.costOf(func(total *replay.Result) error {
+			began, had := time.Now(), has
+			err := reaches(size)
+			total.Bytes, total.Seconds = size-had, time.Since(began).Seconds()
+			return err
+		})
+		values["bare"] = values["rate"] / (float64(size) / mega / bare.Seconds())
+		return values, err
+	})
+	return append(r.throughputFigures(samples)[:2], makeFigure("bare", "part of a bare copy's rate", samples).steleAtLeast(0.7)), err
+}
+
+// bareCopy sends a file over loopback into another, which it removes again. The bytes stay in the kernel (sendfile, splice).
+func bareCopy(from, to string) (size int64, took time.Duration, err error) {
+	source, err := os.Open(from)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer source.Close()
+	target, err := os.Create(to)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer os.Remove(to)
+	defer target.Close()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return 0, 0, err
+	}
+	defer l.Close()
+	out, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return 0, 0, err
+	}
+	defer out.Close()
+	in, err := l.Accept()
+	if err != nil {
+		return 0, 0, err
+	}
+	began := time.Now()
+	var sender errgroup.Group
+	sender.Go(func() error {
+		_, err := out.(*net.TCPConn).ReadFrom(source)
+		return errors.Join(err, out.Close())
+	})
+	size, err = target.ReadFrom(in)
+	return size, time.Since(began), errors.Join(err, in.Close(), sender.Wait())
+}
