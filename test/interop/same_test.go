@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -17,9 +18,11 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/wire"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -286,6 +289,7 @@ var healthy = []toolStep{
 	{name: "create-unknown-config", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic b --partitions 1 --config retention=1", fails: true},
 	{name: "create-min-isr", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic strict --replica-assignment 3:1:2 --config min.insync.replicas=3"},
 	{name: "create-gone-later", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic gone --replica-assignment 2:3,3:2"},
+	{name: "create-orphan", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic orphan --replica-assignment 3"},
 	{name: "list", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --list"},
 	{name: "describe", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic a"},
 	{name: "describe-missing", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic missing", fails: true},
@@ -521,6 +525,9 @@ func (c *three) live(ctx context.Context, files map[string]string) error {
 	if err := c.do(ctx, files, wounded); err != nil {
 		return err
 	}
+	if err := c.leaderless(ctx); err != nil {
+		return err
+	}
 	if err := start(2, c.nodes[2]); err != nil {
 		return err
 	}
@@ -537,6 +544,41 @@ func (c *three) live(ctx context.Context, files map[string]string) error {
 		n.Kill()
 	}
 	return c.dump()
+}
+
+// leaderless gives node 1 a replica of a partition that only the dead node could lead, and keeps what it answers a consumer
+// (E-055): before KIP-392 an error, since then what it has.
+func (c *three) leaderless(ctx context.Context) error {
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(c.nodes[0].Addr()))
+	if err != nil {
+		return err
+	}
+	defer admin.Close()
+	if _, err := admin.AlterPartitionAssignments(ctx, kadm.AlterPartitionAssignmentsReq{"orphan": {0: {3, 1}}}); err != nil {
+		return err
+	}
+	conn, err := wire.Dial(ctx, new(net.Dialer).DialContext, c.nodes[0].Addr(), wire.DialOptions{})
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	fetch := func(version int16) error {
+		req := kmsg.NewPtrFetchRequest()
+		req.Topics = []kmsg.FetchRequestTopic{{Topic: "orphan", Partitions: []kmsg.FetchRequestTopicPartition{kmsg.NewFetchRequestTopicPartition()}}}
+		resp, err := conn.RequestVersion(ctx, req, version)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode)
+	}
+	limited, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	if err := eventually(limited, func() error { return fetch(11) }); err != nil {
+		return fmt.Errorf("a fetch from a replica without a leader: %w", err)
+	}
+	c.said["leaderless-fetch-v10"] = fmt.Sprint(fetch(10))
+	_, err = admin.DeleteTopic(ctx, "orphan")
+	return err
 }
 
 // dump has the dump tool decode the metadata log of the first node, and keeps what was written of topics, their partitions,
