@@ -171,24 +171,26 @@ func (r *mover) electPreferred(ctx context.Context, plan reassignPlan) error {
 }
 
 func (r *mover) pause(ctx context.Context, l *layout, plan reassignPlan) error {
+	plan = l.underWay(plan)
 	if len(l.only(plan, moveCopying).Partitions) == 0 {
 		return errors.New("nothing of this plan is being copied; `stele partition reassign verify` shows its state")
 	}
 	if err := r.halt(ctx, l, plan); err != nil {
 		return err
 	}
-	defer r.say("paused; `stele partition reassign execute` resumes")
+	defer r.say("paused; the command that started it, execute or undo, resumes it")
 	return r.showMoves(l.view(plan))
 }
 
 func (r *mover) cancel(ctx context.Context, l *layout, plan reassignPlan) error {
+	plan = l.underWay(plan)
 	if err := r.abandon(ctx, l, plan); err != nil {
 		return err
 	}
 	if err := r.unthrottle(ctx, l, plan); err != nil {
 		return err
 	}
-	defer r.say("cancelled; `stele partition reassign undo` also moves back what is done")
+	defer r.say("cancelled; partitions that were done stay where they are")
 	return r.showNow(ctx, plan)
 }
 

@@ -176,6 +176,16 @@ func (l *layout) check(plan reassignPlan) error {
 	return nil
 }
 
+// underWay is the plan, or its reverse while it is being undone.
+func (l *layout) underWay(plan reassignPlan) reassignPlan {
+	for _, m := range plan.Partitions {
+		if running, ok := l.moving[m.id()]; ok && slices.Equal(running.Replicas, m.Before) {
+			return plan.reversed()
+		}
+	}
+	return plan
+}
+
 // only is the part of a plan that is in one of the states.
 func (l *layout) only(plan reassignPlan, states ...moveState) reassignPlan {
 	plan.Partitions = slices.DeleteFunc(slices.Clone(plan.Partitions), func(m partitionMove) bool { return !slices.Contains(states, l.state(m)) })

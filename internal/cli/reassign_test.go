@@ -159,6 +159,7 @@ func TestReassignUnderLoad(t *testing.T) {
 		m.view("reassign", "verify", path)
 
 		m.view("reassign", "undo", path, "--no-wait")
+		m.view("reassign", "pause", path)
 		m.view("throttle", "off", "--execute")
 		m.awaitPlaces(plan.reversed())
 	})
