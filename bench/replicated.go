@@ -210,7 +210,7 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 // catchUp adds a replica to a partition and measures from its first byte to its last, beside a bare copy of the same file.
 func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, 1, [][]int32{{1}}, func(c *trio, topics []string) (map[string]float64, error) {
-		if _, err := replayOn(produceJob(c.members[0], topics[0], 1, 60, b.bytes/2), -1); err != nil {
+		if _, err := replayOn(produceJob(c.members[0], topics[0], 1, 60, b.bytes/4), -1); err != nil {
 			return nil, err
 		}
 		segment := func(m member) string { return filepath.Join(m.Data(), topics[0]+"-0", "00000000000000000000.log") }

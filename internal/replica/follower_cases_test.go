@@ -483,3 +483,51 @@ func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
 		}
 	})
 }
+
+// A leader that is cut off never acknowledges acks=all. What it has acknowledged with acks=1 it cuts when it follows its
+// successor, and counts as lost.
+func TestALeaderThatIsCutOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		old, next := p.f, p.l
+		old.create("t", 1, 2, 1)
+		next.create("t", 1, 2, 1)
+		now := time.Now().UnixMilli()
+		if r := old.produceAcks("t", 1, stamped(5, now)); r.Err != nil {
+			t.Fatal(r.Err)
+		}
+		waiting := old.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Hour, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, now)}}})
+		<-old.altered // it asks to be in sync alone, and no controller answers
+		settle(time.Minute)
+		next.elect("t", 1)
+		next.produceAcks("t", 1, stamped(10, now))
+		old.elect("t", 1)
+		<-waiting.Done()
+		settle(time.Second)
+		p.same(t)
+		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.CutUncommitted != 7 || !slices.Equal(old.cuts(), []string{"7->0"}) {
+			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.cuts(), counts)
+		}
+	})
+}
+
+// With num.replica.fetchers=3 the partitions of one leader are copied over three connections.
+func TestSeveralFetchersOfOneLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		connections := make(chan struct{}, 100)
+		p.f.reopen(nil, func(o *Options) {
+			o.BrokerID, o.Fetchers = 2, 3
+			o.Leader = func(int32) Leader { connections <- struct{}{}; return p.line }
+		})
+		for i := range 12 {
+			topic := fmt.Sprint("t", i)
+			p.l.create(topic, 1, 1, 2)
+			p.f.create(topic, 1, 1, 2)
+			p.l.mustProduce(topic, 3)
+		}
+		if len(connections) != 3 {
+			t.Errorf("%d connections", len(connections))
+		}
+	})
+}

@@ -3,8 +3,11 @@ package replication
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // inVersion sends a request as it is, in one version, on a connection of its own.
@@ -32,8 +36,8 @@ func inVersion[T kmsg.Response](c *cluster, broker int32, version int16, req kms
 }
 
 // firstOfProducer is a request with the first record of an idempotent producer for t-0, acks=all.
-func firstOfProducer(t *testing.T, timeout time.Duration) *kmsg.ProduceRequest {
-	build := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 77}})
+func firstOfProducer(t *testing.T, id int64, timeout time.Duration) *kmsg.ProduceRequest {
+	build := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: id}})
 	if err := build.Append(1000, nil, []byte("once"), nil); err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +52,7 @@ func TestE043_a_follower_names_the_leader(t *testing.T) {
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 1) // the follower has taken its role
 	for version, want := range map[int16]string{9: "6 -1 -1", 10: "6 1 0 1@" + c.brokers[1].addr} {
-		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, patience))
+		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, 77, patience))
 		p := resp.Topics[0].Partitions[0]
 		got := fmt.Sprint(p.ErrorCode, p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch)
 		for _, b := range resp.Brokers {
@@ -69,12 +73,11 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	replicated := int64(len(c.equal("t", 5, 1, 2, 3)))
 	c.brokers[3].pause()
-	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9, firstOfProducer(t, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
+	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9, firstOfProducer(t, 77, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
 		t.Fatalf("without broker 3: %+v", p)
 	}
 	c.until("broker 2 has the record", func() (bool, string) {
-		info, err := os.Stat(filepath.Join(c.brokers[2].dirs[0], "t-0", "00000000000000000000.log"))
-		return err == nil && info.Size() > replicated, fmt.Sprint(err)
+		return c.brokers[2].logSize() > replicated, "its log has not grown"
 	})
 	c.brokers[1].kill()
 	list := func(version int16, timestamp int64) string {
@@ -88,7 +91,7 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 		t.Errorf("latest: %s, in version 4: %s, by time: %s", v5, v4, byTime)
 	}
 	c.brokers[3].resume()
-	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, patience)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
+	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, 77, patience)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
 		t.Errorf("the retry: %+v", p)
 	}
 	if got := list(5, -1); got != "0 6" {
@@ -132,4 +135,71 @@ func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 		}
 	}
 	c.equal("t", 101, 1, 2, 3)
+}
+
+// Five requests with acks=all on one connection are all appended while the first still waits for the follower.
+func TestProduceIsPipelinedOverReplication(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
+	c.create("t", []int32{1, 2})
+	c.mustProduce(1, "t", -1, "a", 0, 1)
+	conn, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, c.brokers[1].addr, wire.DialOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var senders sync.WaitGroup
+	defer senders.Wait()
+	defer conn.Close()
+	c.brokers[2].pause()
+	var resumed atomic.Bool
+	for i := range int64(5) {
+		req, before := firstOfProducer(t, i, time.Hour), c.brokers[1].logSize()
+		senders.Go(func() {
+			resp, err := conn.RequestVersion(t.Context(), req, 9)
+			if err != nil {
+				t.Error(err)
+			} else if p := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != i+1 || !resumed.Load() {
+				t.Errorf("request %d: %+v; the follower runs: %v", i, p, resumed.Load())
+			}
+		})
+		c.until("the leader has appended it", func() (bool, string) { return c.brokers[1].logSize() > before, fmt.Sprint("request ", i) })
+	}
+	resumed.Store(true)
+	c.brokers[2].resume()
+	senders.Wait()
+}
+
+// logSize is the bytes in the first segment of t-0, 0 while there is none.
+func (n *node) logSize() int64 {
+	info, err := os.Stat(filepath.Join(n.dirs[0], "t-0", "00000000000000000000.log"))
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// E-028: with the rack-aware selector the leader sends a consumer in the follower's rack there, and the follower serves it.
+func TestE028_a_consumer_is_sent_to_its_rack(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2, "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector")
+	c.brokers[2].stop()
+	c.brokers[2].args = append(c.brokers[2].args, "--set", "broker.rack=west")
+	c.brokers[2].start()
+	c.create("t", []int32{1, 2})
+	c.mustProduce(1, "t", -1, "a", 0, 5)
+	c.equal("t", 5, 1, 2)
+	for _, want := range []struct {
+		broker    int32
+		rack      string
+		preferred int32
+		records   int
+	}{{1, "west", 2, 0}, {2, "west", -1, 5}, {1, "east", -1, 5}} {
+		req, from := kmsg.NewPtrFetchRequest(), kmsg.NewFetchRequestTopicPartition()
+		from.PartitionMaxBytes = 1 << 20
+		req.Rack, req.Topics = want.rack, []kmsg.FetchRequestTopic{{Topic: "t", Partitions: []kmsg.FetchRequestTopicPartition{from}}}
+		got := inVersion[*kmsg.FetchResponse](c, want.broker, 11, req).Topics[0].Partitions[0]
+		if got.ErrorCode != 0 || got.PreferredReadReplica != want.preferred || len(values(t, got.RecordBatches)) != want.records {
+			t.Errorf("%+v: %+v", want, got)
+		}
+	}
 }
