@@ -394,3 +394,29 @@ func TestRetriesOverARollAndAKill(t *testing.T) {
 		t.Errorf("the next is at %d", info.BaseOffset)
 	}
 }
+
+// A producer's batches lie in several segments, and others have written more segments since. Each retry is recognised, after
+// a follower's cut as after a kill, though both begin at a snapshot that has only the last batch.
+func TestRetriesBehindASnapshot(t *testing.T) {
+	t.Parallel()
+	for _, after := range []string{"cut", "kill"} {
+		x := newTester(t, Config{SegmentBytes: 250}).open(recoverFrom(0))
+		for i := range int32(15) {
+			x.append(idempotent(int64(7+i/5), 0, i%5, 1, false))
+		}
+		if err := x.log.flushSealed(); err != nil {
+			t.Fatal(err)
+		}
+		if after == "kill" {
+			x.open(recoverFrom(x.log.RecoveryPoint()))
+		} else if err := x.log.TruncateTo(14, "for the test"); err != nil {
+			t.Fatal(err)
+		}
+		for i := range int32(15) {
+			info, err := x.try(idempotent(int64(7+i/5), 0, i%5, 1, false), 0, AppendOptions{})
+			if gone := after == "cut" && i == 14; err != nil || info.Duplicate == gone || info.BaseOffset != int64(i) {
+				t.Errorf("after a %s, batch %d again: %+v %v", after, i, info, err)
+			}
+		}
+	}
+}

@@ -16,8 +16,26 @@ func (l *Log) restoreProducers(upTo int64) error {
 	if err != nil {
 		return err
 	}
+	p.keepBatches(&l.producers)
 	l.producers = p
 	return nil
+}
+
+// keepBatches takes from the state before a cut the batches that are still in the log. A snapshot has only each
+// producer's last one, and a follower that has just cut its log may be the next leader, to whom all five are sent again.
+func (p *producers) keepBatches(before *producers) {
+	for id, st := range p.byID {
+		last, ok := st.lastBatch()
+		old := before.byID[id]
+		if !ok || old == nil || old.epoch != st.epoch {
+			continue
+		}
+		for i, m := range old.batches[:old.count] {
+			if m.lastOffset == last.lastOffset && i >= st.count {
+				st.batches, st.count = old.batches, i+1
+			}
+		}
+	}
 }
 
 // snapshotOffsets are the offsets of the snapshot files, ascending.
@@ -121,8 +139,39 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 	return p, nil
 }
 
-// recallBytes is how far before a snapshot recall looks.
-const recallBytes = 256 << 10
+// recallBytes is how far before a snapshot recall looks: five batches of the default max.message.bytes.
+const recallBytes = 5 << 20
+
+// collectBatches adds to before the batches of known producers that lie below offset at in about the last bytes of a segment.
+func (p *producers) collectBatches(before map[int64][]batchMeta, seg *segment, st *segmentState, bytes, at int64) error {
+	pos := int64(0)
+	for k := st.offsets.len() - 1; k >= 0; k-- {
+		e, err := st.offsets.at(k)
+		if err != nil {
+			return err
+		}
+		if int64(e.pos) < st.size-bytes {
+			pos = int64(e.pos)
+			break
+		}
+	}
+	r := newHeaderReader(seg.file, st.size)
+	defer r.close()
+	for {
+		b, err := r.header(pos)
+		if err == io.EOF || errors.Is(err, errTorn) || err == nil && b.BaseOffset() >= at {
+			return nil // recovery will tell of damage
+		}
+		if err != nil {
+			return err
+		}
+		if known := p.byID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.epoch == b.ProducerEpoch() {
+			before[known.id] = append(before[known.id], batchMeta{firstSequence: b.BaseSequence(), lastSequence: b.LastSequence(),
+				offsetDelta: b.LastOffsetDelta(), lastOffset: b.LastOffset(), timestamp: b.MaxTimestamp()})
+		}
+		pos += int64(b.Length())
+	}
+}
 
 // recall brings back what a snapshot at offset at does not hold: the batches before each producer's last one. After a kill
 // a producer sends again all that was on its way, which may be five batches, and a segment may have been rolled among them.
@@ -134,34 +183,16 @@ func (l *Log) recall(p *producers, segs []*segment, state func(int) *segmentStat
 	if i < 0 || len(p.byID) == 0 || segs[i].base < l.logStartForLoad() || state(i).end < at {
 		return nil
 	}
-	seg, st := segs[i], state(i)
-	pos := int64(0)
-	for k := st.offsets.len() - 1; k >= 0; k-- {
-		e, err := st.offsets.at(k)
-		if err != nil {
-			return err
-		}
-		if int64(e.pos) < st.size-recallBytes {
-			pos = int64(e.pos)
-			break
-		}
+	first, left := i, int64(recallBytes)
+	for first > 0 && state(first).size < left && segs[first-1].base >= l.logStartForLoad() {
+		left -= state(first).size
+		first--
 	}
 	before := map[int64][]batchMeta{}
-	r := newHeaderReader(seg.file, st.size)
-	defer r.close()
-	for {
-		b, err := r.header(pos)
-		if err == io.EOF || errors.Is(err, errTorn) || err == nil && b.BaseOffset() >= at {
-			break // recovery will tell of damage
-		}
-		if err != nil {
+	for k := first; k <= i; k, left = k+1, recallBytes {
+		if err := p.collectBatches(before, segs[k], state(k), left, at); err != nil {
 			return err
 		}
-		if known := p.byID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.epoch == b.ProducerEpoch() {
-			before[known.id] = append(before[known.id], batchMeta{firstSequence: b.BaseSequence(), lastSequence: b.LastSequence(),
-				offsetDelta: b.LastOffsetDelta(), lastOffset: b.LastOffset(), timestamp: b.MaxTimestamp()})
-		}
-		pos += int64(b.Length())
 	}
 	for id, batches := range before {
 		known := p.byID[id]

@@ -36,7 +36,10 @@ func TestReplicationUnderFire(t *testing.T) {
 	topics := []string{"orders", "clicks", compactedTopic, transactionalTopic}
 	gapless, written, withGaps := topics[:2], topics[:3], topics[2:]
 	createTopics(t, c.front, 3, 3, topics...)
-	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact"})
+	// A replica cannot know the retry of a batch that was compacted away before it read it: the lag outlasts every fault.
+	length := fireTime(t, 3*time.Minute)
+	lag := fmt.Sprint("min.compaction.lag.ms=", min(length/2, 90*time.Second).Milliseconds())
+	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact", lag})
 	c.settled("at the start", topics...)
 
 	const pace = 150 * time.Millisecond
@@ -51,7 +54,7 @@ func TestReplicationUnderFire(t *testing.T) {
 
 	all := append(topics, "__consumer_offsets", "__transaction_state")
 	c.settled("under load", all...)
-	c.underFire(random, fireTime(t, 3*time.Minute), slices.Concat(hurts, diskHurts), all, func(when string) { judge.judge(when, false) })
+	c.underFire(random, length, slices.Concat(hurts, diskHurts), all, func(when string) { judge.judge(when, false) })
 
 	writers.cancel()
 	// The groups keep ahead of the cleaner. One that begins now reads what it has left.
