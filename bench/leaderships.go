@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+const manyLeaderships = 9000
+
+// leaderships, of Stele alone: one request creates 9,000 partitions of two replicas that one broker leads, until each has
+// acknowledged a record; then kill -9 of that broker, until each has acknowledged another.
+func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
+	c, err := b.newTrio("stele")
+	if err != nil {
+		return nil, err
+	}
+	defer c.stop()
+	ctx, cancel := context.WithTimeout(b.ctx, 10*time.Minute)
+	defer cancel()
+	quorum, err := c.quorum(ctx)
+	if err != nil {
+		return nil, err
+	}
+	leader := quorum.LeaderID%3 + 1
+	topic := kmsg.CreateTopicsRequestTopic{Topic: "many", NumPartitions: -1, ReplicationFactor: -1}
+	for p := range int32(manyLeaderships) {
+		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: []int32{leader, (leader+p%2)%3 + 1}})
+	}
+	// The trio's own client asks for metadata fifty times a second, which at this size is a load of its own.
+	client, err := kgo.NewClient(append(c.client.Opts(), kgo.MetadataMinAge(250*time.Millisecond))...)
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	writeToEach := func() error {
+		records := make([]*kgo.Record, manyLeaderships)
+		for p := range records {
+			records[p] = &kgo.Record{Topic: topic.Topic, Partition: int32(p), Value: []byte("one")}
+		}
+		return client.ProduceSync(ctx, records...).FirstErr()
+	}
+
+	since := time.Now()
+	made, err := (&kmsg.CreateTopicsRequest{TimeoutMillis: 120_000, Topics: []kmsg.CreateTopicsRequestTopic{topic}}).RequestWith(ctx, client)
+	if err == nil {
+		err = kerr.ErrorForCode(made.Topics[0].ErrorCode)
+	}
+	if err == nil {
+		err = writeToEach()
+	}
+	if err != nil {
+		return nil, err
+	}
+	created := time.Since(since)
+	if err := c.whole(ctx); err != nil {
+		return nil, err
+	}
+
+	since = time.Now()
+	c.members[leader-1].Kill()
+	if err := writeToEach(); err != nil {
+		return nil, err
+	}
+	served := time.Since(since)
+	samples := []sample{{"stele": {"created": ms(created), "served": ms(served)}}}
+	return []figure{
+		makeFigure("created", "ms", samples).want("at most 10 s", created <= 10*time.Second),
+		makeFigure("served", "ms", samples).want("at most 3 s", served <= 3*time.Second),
+	}, nil
+}
