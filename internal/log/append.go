@@ -63,6 +63,8 @@ type AppendInfo struct {
 	Bytes int
 	// Rebuilt says that the batch was compressed anew.
 	Rebuilt bool
+	// SyncedEpochs says that the append waited for the epoch checkpoint, as the first of a leader epoch does.
+	SyncedEpochs bool
 	// Replicated says that the high watermark has passed the batch: AppendOptions.Alone.
 	Replicated bool
 	// Held says that the batch, or the one that it repeats, waits for a flush: AppendOptions.Deferred.
@@ -138,6 +140,7 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
 	l.batches = append(l.batches[:0], describeBatch(batch, 0))
 	info.BaseOffset, info.LastOffset = batch.BaseOffset(), batch.LastOffset()
+	info.SyncedEpochs = l.epochsStale
 	if err := l.store(batch, l.batches, o.Alone, o.Deferred); err != nil {
 		return AppendInfo{}, err
 	}

@@ -264,6 +264,16 @@ func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {
 	return last.StartOffset, nil
 }
 
+// SyncEpochs makes the epoch checkpoint durable now, so that the next append need not. Errors are an append's.
+func (l *Log) SyncEpochs() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	return l.assignEpochs(nil)
+}
+
 // usable is why the log cannot be written, or nil. mu is held.
 func (l *Log) usable() error {
 	if l.failed != nil {

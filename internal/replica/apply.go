@@ -5,15 +5,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 )
-
-// creators is how many logs Apply makes at once: each costs a few syncs, which the file system merges.
-const creators = 8
 
 // assignment is one partition as the cluster has decided on it.
 type assignment struct {
@@ -189,28 +185,26 @@ func (m *Manager) hosted(a assignment) *Partition {
 
 // createMissing makes the logs of partitions that are new here, several at a time.
 func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
-	slots := make(chan struct{}, creators)
-	var all sync.WaitGroup
+	type placed struct {
+		assignment
+		place *log.Place
+	}
+	var all []placed
 	for _, a := range changed {
 		if !slices.Contains(a.state.Replicas, m.o.BrokerID) || m.hosted(a) != nil {
 			continue
 		}
-		slots <- struct{}{}
-		path, missing := m.placeOf(a)
-		if missing != nil {
-			<-slots
+		if path, missing := m.placeOf(a); missing != nil {
 			m.notOpened(a, missing)
-			continue
+		} else {
+			all = append(all, placed{a, m.o.Dirs.Place(path)})
 		}
-		place := m.o.Dirs.Place(path)
-		all.Go(func() {
-			defer func() { <-slots }()
-			if err := m.create(img, a.topic, a.state, place); err != nil {
-				m.notOpened(a, err)
-			}
-		})
 	}
-	all.Wait()
+	sideBySide(all, func(one placed) {
+		if err := m.create(img, one.topic, one.state, one.place); err != nil {
+			m.notOpened(one.assignment, err)
+		}
+	})
 }
 
 // takeRole gives one partition the role the cluster has decided on.

@@ -332,26 +332,47 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 	for i := range qs {
 		index[topicIDPartition{qs[i].TopicID, qs[i].Partition}] = i
 	}
-	var flushing []*Partition
+	type taking struct {
+		asked
+		q    *FollowQuery
+		a    *Followed
+		step FollowStep
+		err  error
+	}
+	take := func(t *taking) { t.step, t.err = t.p.takeFollowed(*t.q, t.a) }
+	all := make([]taking, 0, len(answers))
+	var syncing []*taking // their records begin a leader epoch
 	for i := range answers {
-		k, ok := index[topicIDPartition{answers[i].TopicID, answers[i].Partition}]
+		a := &answers[i]
+		key := topicIDPartition{a.TopicID, a.Partition}
+		k, ok := index[key]
 		if !ok {
 			continue
 		}
-		if of[k].p.followerThrottled.Load() {
-			f.m.followerRate.took(len(answers[i].Records), f.m.now())
+		delete(index, key) // one writer, even if a leader answers twice
+		all = append(all, taking{asked: of[k], q: &qs[k], a: a})
+		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
+			syncing = append(syncing, t)
+		} else {
+			take(t)
 		}
-		step, err := of[k].p.takeFollowed(qs[k], &answers[i])
-		if step == FollowRange {
-			step, err = f.outOfRange(ctx, leader, qs[k], of[k].p)
+	}
+	sideBySide(syncing, take)
+	var flushing []*Partition
+	for _, t := range all {
+		if t.p.followerThrottled.Load() {
+			f.m.followerRate.took(len(t.a.Records), f.m.now())
 		}
-		f.m.tellFollow(FollowEvent{Partition: of[k].p, Answer: answers[i].FollowAnswer, Step: step, Err: err})
-		f.settle(of[k], step, err)
-		if step == FollowAppend {
-			pos := of[k].p.Positions()
-			f.setInSync(of[k].s, answers[i].HighWatermark >= 0 && pos.End >= answers[i].HighWatermark)
+		if t.step == FollowRange {
+			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
+		}
+		f.m.tellFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
+		f.settle(t.asked, t.step, t.err)
+		if t.step == FollowAppend {
+			pos := t.p.Positions()
+			f.setInSync(t.s, t.a.HighWatermark >= 0 && pos.End >= t.a.HighWatermark)
 			if pos.AckEnd < pos.End {
-				flushing = append(flushing, of[k].p)
+				flushing = append(flushing, t.p)
 			}
 		}
 	}

@@ -93,12 +93,17 @@ func (d *DelayedProduce) Throttle() time.Duration { return d.throttle }
 func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	d := &DelayedProduce{done: closedChan, m: m, results: make([]ProduceResult, len(req.Partitions))}
 	o := log.AppendOptions{Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2}
+	epochsSynced := false
 	for i := range req.Partitions {
 		size := len(req.Partitions[i].Records)
-		p, duplicate := d.append(&req, i, o)
-		m.traffic.all.produced(&d.results[i], size, duplicate)
+		p, info := d.append(&req, i, o)
+		m.traffic.all.produced(&d.results[i], size, info.Duplicate)
 		if p != nil {
-			p.traffic.produced(&d.results[i], size, duplicate)
+			p.traffic.produced(&d.results[i], size, info.Duplicate)
+		}
+		if info.SyncedEpochs && !epochsSynced {
+			m.syncEpochs(req.Partitions[i+1:])
+			epochsSynced = true
 		}
 	}
 	if len(d.pending) > 0 {
@@ -107,27 +112,44 @@ func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	return d
 }
 
+// syncEpochs does for all of a request's partitions at once what their appends would do one after another: leaderships
+// come by thousands when a broker dies.
+func (m *Manager) syncEpochs(partitions []ProducePartition) {
+	sideBySide(partitions, func(in ProducePartition) {
+		p, err := m.find(in.Topic, in.TopicID, in.Partition)
+		if err != nil || in.refused != nil {
+			return
+		}
+		p.roleMu.RLock()
+		err = p.log().SyncEpochs()
+		p.roleMu.RUnlock()
+		if err != nil {
+			_ = p.failedIO(err) // the append meets it again, and answers with it
+		}
+	})
+}
+
 // append writes the i-th batch and fills in its result. p is nil when the partition is not here.
-func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions) (p *Partition, duplicate bool) {
+func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions) (p *Partition, info log.AppendInfo) {
 	in, out := &req.Partitions[i], &d.results[i]
 	*out = ProduceResult{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition,
 		BaseOffset: NoOffset, LastOffset: NoOffset, LogAppendTime: -1, LogStartOffset: NoOffset}
 	if req.Acks < -1 || req.Acks > 1 {
 		out.Err = ErrInvalidRequiredAcks
-		return nil, false
+		return nil, info
 	}
 	if p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition); out.Err != nil {
-		return nil, false
+		return nil, info
 	}
 	if out.Err = in.refused; out.Err != nil {
 		out.Refused = true
-		return p, false
+		return p, info
 	}
 	o.Guard = in.guard
 	info, role, err := p.append(in.Records, req.Acks == -1, NoEpoch, o)
 	if err != nil {
 		out.Err = err
-		return p, false
+		return p, log.AppendInfo{}
 	}
 	d.throttle = max(d.throttle, info.Throttle)
 	out.BaseOffset, out.LastOffset = info.BaseOffset, info.LastOffset
@@ -140,7 +162,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 			d.pending = append(d.pending, a)
 		}
 	}
-	return p, info.Duplicate
+	return p, info
 }
 
 // reached says whether what the batch waits for has come, or cannot come any more.

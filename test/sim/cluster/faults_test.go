@@ -235,7 +235,8 @@ func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 				continue
 			}
 			one, err := n.Replicas().PartitionByID(t.id, p.id)
-			if err != nil {
+			// A leader that still has the dead process in sync is right to believe it, and it never had these records.
+			if err != nil || slices.Contains(one.Role().ISR, int32(h.id)) {
 				continue
 			}
 			q := ghostFetch{topic: t.name, id: t.id, leader: int(p.leader), partition: kmsg.NewFetchRequestTopicPartition()}
