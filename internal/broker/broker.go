@@ -203,6 +203,10 @@ func (b *Broker) registered(image *metadata.Image) bool {
 	return ok && self.IncarnationID == b.opts.IncarnationID
 }
 
+// MetadataLag is how long ago the image was last known to hold all that the controllers have committed: up to half a
+// second while all is well, growing while no controller is reached or changes take long to apply.
+func (b *Broker) MetadataLag() time.Duration { return time.Since(*b.observer.current.Load()) }
+
 // publish runs on the observer's goroutine.
 func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 	if b.opts.Publish != nil {

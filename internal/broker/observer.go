@@ -35,11 +35,13 @@ type observer struct {
 	restore func(snapshot []byte, endOffset int64, lastEpoch int32) error
 	logger  *slog.Logger
 
-	state  *observerState
-	addrs  map[int32]string            // where each controller was last said to be
-	leads  atomic.Pointer[knownLeader] // what the controller channel reads
-	asking string                      // address of conn
-	conn   *wire.Conn
+	state *observerState
+	addrs map[int32]string            // where each controller was last said to be
+	leads atomic.Pointer[knownLeader] // what the controller channel reads
+	// current is when the image was last known to hold all that is committed; at first, when the observer was made.
+	current atomic.Pointer[time.Time]
+	asking  string // address of conn
+	conn    *wire.Conn
 }
 
 // knownLeader is what the controller channel needs to know of the leader.
@@ -56,6 +58,7 @@ func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore
 			o.addrs[c.ID] = c.Addr
 		}
 	}
+	o.current.Store(new(time.Now()))
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
 	return o
 }
@@ -193,7 +196,14 @@ func (o *observer) advance(highWatermark int64) error {
 	if highWatermark < 0 {
 		return nil
 	}
-	return o.apply(o.state.advance(highWatermark), highWatermark)
+	answered := time.Now()
+	if err := o.apply(o.state.advance(highWatermark), highWatermark); err != nil {
+		return err
+	}
+	if o.state.end.endOffset >= highWatermark {
+		o.current.Store(&answered)
+	}
+	return nil
 }
 
 func (o *observer) learn(id, epoch int32) error {

@@ -87,6 +87,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		if err := b.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+		<-time.After(10 * time.Second) // virtual: the lag counts from the last answer, not from the start
 		mu.Lock()
 		away = true
 		for _, conn := range ends {
@@ -99,6 +100,9 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		_, err := b.Forward(ctx, Forwarded{Request: []byte{0, 19, 0, 7}, PrincipalType: "User", PrincipalName: "a", ClientAddress: net.IPv4(127, 0, 0, 1)})
 		if waited := time.Since(start); !errors.Is(err, ErrNoController) && !errors.Is(err, context.DeadlineExceeded) || waited != time.Minute {
 			t.Errorf("after %v: %v", waited, err)
+		}
+		if lag := b.MetadataLag(); lag < time.Minute || lag > time.Minute+time.Second {
+			t.Errorf("after a minute without a controller the lag is %v", lag)
 		}
 		if _, ok := b.Image().Topic("t"); !ok || b.State() != StateRunning || b.Epoch() != 77 {
 			t.Errorf("state %v, epoch %d", b.State(), b.Epoch())

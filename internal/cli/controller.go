@@ -81,8 +81,40 @@ func (n *node) formatQuorum(dir string, id metadata.UUID) error {
 		}
 		return quorum.MarkForming(n.fs, dir)
 	}
+	if n.joinsDynamicQuorum() {
+		if n.config.String("cluster.id") == "" {
+			return errors.New("controller.quorum.bootstrap.servers names several controllers: format the first with `stele storage format --standalone`, and set cluster.id on the others to the id that it prints")
+		}
+		return n.writeNoVoter(dir, id)
+	}
 	self := quorum.Voter{VoterID: n.id, VoterDirectoryID: id, Endpoints: n.controllerEndpoints(), KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	return n.writeQuorum(dir, id, []quorum.Voter{self})
+}
+
+// joinsDynamicQuorum says whether a new controller waits to be added to a quorum (KIP-853) instead of founding one: if each
+// founded its own there would be several clusters of one id. One bootstrap server and no cluster.id is Kafka's stock
+// server.properties, a single node.
+func (n *node) joinsDynamicQuorum() bool {
+	servers := len(n.config.List("controller.quorum.bootstrap.servers"))
+	static := len(n.config.List("controller.quorum.voters")) > 0
+	return !n.standalone && !static && (servers > 1 || servers == 1 && n.config.String("cluster.id") != "")
+}
+
+func (n *node) writeNoVoter(dir string, id metadata.UUID) error {
+	return quorum.FormatNoVoter(quorum.FormatOptions{
+		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
+		Bootstrap: metadata.BootstrapRecords(n.newLevel),
+	})
+}
+
+// awaitVote says how a controller without a vote gets one.
+func (n *node) awaitVote() {
+	how := fmt.Sprintf("this controller has no vote, its directory being another than that of the voter %d: `stele cluster voters remove %d`, then `stele cluster voters add %s`, at a broker that runs", n.id, n.id, n.ownController())
+	if n.joinsDynamicQuorum() {
+		how = fmt.Sprintf("this controller has no vote yet: `stele cluster voters add %s`, at a broker that runs; the first controller of a cluster is formatted with `stele storage format --standalone`, on an empty directory", n.ownController())
+		n.logger.Warn(how)
+	}
+	n.readiness.NotMet(readyStarted, how)
 }
 
 func (n *node) writeQuorum(dir string, id metadata.UUID, voters []quorum.Voter) error {
@@ -95,9 +127,7 @@ func (n *node) writeQuorum(dir string, id metadata.UUID, voters []quorum.Voter) 
 // joinLater makes this node a controller without a vote: its quorum is there, and knows it by a directory that is gone.
 func (n *node) joinLater(why error) error {
 	dir := n.plan.MetadataDir
-	err := quorum.FormatNoVoter(quorum.FormatOptions{
-		FS: n.fs, Dir: dir, Identity: n.identity(), Bootstrap: metadata.BootstrapRecords(n.newLevel),
-	})
+	err := n.writeNoVoter(dir, n.plan.IDs[dir])
 	if err == nil {
 		err = quorum.Formed(n.fs, dir)
 	}
@@ -181,9 +211,12 @@ func (n *node) startQuorum(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := n.mesh.CheckNoTwin(ctx, host.Status()); err != nil {
+		return errors.Join(err, host.Close())
+	}
 	n.host = host
 	if len(host.Status().Voters) == 0 {
-		n.readiness.NotMet(readyStarted, fmt.Sprintf("this controller has no vote, its directory being another than that of the voter %d: `stele cluster voters remove %d`, then `stele cluster voters add %s`, at a broker that runs", n.id, n.id, n.ownController()))
+		n.awaitVote()
 	}
 	n.mesh.Attach(host)
 	host.Start()

@@ -46,6 +46,7 @@ type node struct {
 	plan          *broker.DirectoryPlan
 	takeover      *takeover // nil: the directories are ours already
 	incarnation   metadata.UUID
+	standalone    bool           // the operator says that this controller founds its quorum alone
 	newLevel      metadata.Level // metadata.version of a cluster that this node begins alone
 	server        *server.Server
 	controllerAPI *server.ControllerAPI

@@ -341,6 +341,53 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 	}
 }
 
+// With controller.quorum.bootstrap.servers alone (KIP-853) one controller founds the quorum. The others found none of their
+// own: they wait, are added, and carry on without the founder.
+func TestDynamicQuorum(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	addr := func(i int) string { return fmt.Sprintf("127.0.0.1:%d", tr.ports[i]) }
+	servers := "controller.quorum.bootstrap.servers=" + addr(1) + "," + addr(2) + "," + addr(3)
+	format := []string{"storage", "format", "--set", servers, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://" + addr(1), "--data-dir", tr.dataDir(1)}
+	fails(t, 1, format, "--standalone", "cluster.id")
+	ok(t, "", append(format, "--standalone", "--set", "cluster.id=trio")...)
+	dynamic := []string{"controller.quorum.voters=", servers}
+	tr.startWith(dynamic, 1, 2, 3)
+	for i := 2; i <= 3; i++ {
+		if voters := tr.nodes[i].host.Status().Voters; len(voters) > 0 {
+			t.Fatalf("node %d has a quorum of its own: %v", i, voters)
+		}
+		tr.ok("cluster", "voters", "add", addr(i))
+	}
+	tr.ok("topic", "create", "kept", "--replication-factor", "3")
+	for status := tr.nodes[3].host.Status(); len(status.Voters) < 3; status = tr.nodes[3].host.Status() {
+		<-status.Changed()
+	}
+	tr.stop(1)
+	tr.ok("topic", "create", "later", "--replication-factor", "2")
+	tr.startWith(dynamic, 1)
+	if _, ok := tr.nodes[1].broker.Image().Topic("later"); !ok {
+		t.Error("the founder does not know what the others decided")
+	}
+}
+
+// A controller on the copy of a running voter's disk does not start.
+func TestCopiedVoterIsRefused(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	tr.start(1, 2, 3)
+	tr.stop(3)
+	if err := os.CopyFS(tr.dataDir(4), os.DirFS(tr.dataDir(3))); err != nil {
+		t.Fatal(err)
+	}
+	tr.start(3)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if err := tr.try(ctx, 4, new(bytes.Buffer), "node.id=3", "controller.quorum.request.timeout.ms=15000"); err == nil || !strings.Contains(err.Error(), "is a copy") {
+		t.Errorf("the copy: %v", err)
+	}
+}
+
 // A voter whose state alone is gone, and whose directory has the id it had, makes no vote up.
 func TestVoterWithoutItsStateIsRefused(t *testing.T) {
 	t.Parallel()

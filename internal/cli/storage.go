@@ -151,7 +151,7 @@ func quorumState(fsys vfs.FS, dir string) string {
 func newStorageFormat(e *env) *cobra.Command {
 	var o serveOptions
 	var level int
-	var again bool
+	var again, standalone bool
 	cmd := &cobra.Command{
 		Use:   "format",
 		Short: "Format a node's directories, which `stele serve` would do at its first start",
@@ -160,7 +160,7 @@ looked at before, or to begin a cluster at an older level of metadata.version. O
 empty directory is formatted. The cluster's id is cluster.id of the settings; a single voter makes
 one up when there is none.`,
 		Example: `  stele storage format --data-dir /var/lib/stele
-  stele storage format --config server.properties --set cluster.id=orders
+  stele storage format --config server.properties --set cluster.id=orders --standalone
   stele storage format --data-dir /var/lib/stele --metadata-version 25`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -172,7 +172,7 @@ one up when there is none.`,
 			if !metadata.Level(level).Supported() {
 				return usagef("--metadata-version %d: this version of Stele begins clusters at %d to %d", level, metadata.LevelMin, metadata.LevelLatest)
 			}
-			formatted, cluster, err := formatStorage(c, metadata.Level(level), again)
+			formatted, cluster, err := formatStorage(c, metadata.Level(level), again, standalone)
 			if err != nil {
 				return err
 			}
@@ -187,14 +187,18 @@ one up when there is none.`,
 	}
 	o.nodeFlags(cmd)
 	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest), "level of metadata.version that a new cluster begins with; of a single voter only")
+	cmd.Flags().BoolVar(&standalone, "standalone", false, "found a quorum that the other controllers of controller.quorum.bootstrap.servers are added to; on one node only")
 	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed when all is formatted already")
 	return cmd
 }
 
 // formatStorage formats what is not, as a start would, and says which directories those were.
-func formatStorage(c *config.Broker, level metadata.Level, again bool) (formatted []string, cluster string, err error) {
+func formatStorage(c *config.Broker, level metadata.Level, again, standalone bool) (formatted []string, cluster string, err error) {
 	seams := Seams{}.complete()
-	n := &node{config: c, fs: seams.FS, seams: seams, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: level}
+	n := &node{config: c, fs: seams.FS, seams: seams, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: level, standalone: standalone}
+	if standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
+		return nil, "", usagef("--standalone is for a controller that begins alone: process.roles must have controller, and controller.quorum.voters name no others")
+	}
 	if n.plan, err = broker.PlanDirectories(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id")); err != nil {
 		return nil, "", err
 	}

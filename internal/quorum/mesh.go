@@ -1,11 +1,13 @@
 package quorum
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strconv"
 	"sync"
 	"syscall"
@@ -140,10 +142,14 @@ func (m *Mesh) address(v Voter) string {
 	}
 	for _, name := range m.o.Listeners {
 		if e, ok := endpointOf(v, name); ok {
-			return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+			return addressOf(e)
 		}
 	}
 	return ""
+}
+
+func addressOf(e metadata.VoterEndpoint) string {
+	return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
 }
 
 // LeaderAddress is where the leader of that status is reached, "" if there is none or nobody said.
@@ -166,21 +172,51 @@ func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	if addr == "" {
 		return fmt.Errorf("%w: it names no listener among %v", ErrVoterUnreachable, m.o.Listeners)
 	}
-	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
-	defer cancel()
-	conn, err := m.dial(limited, addr)
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrVoterUnreachable, err)
-	}
-	defer conn.Close()
-	resp, err := conn.Request(limited, m.request(nil))
+	resp, err := m.greet(ctx, addr)
 	if err == nil {
-		err = m.check(v, resp.(*wire.QuorumPeerResponse))
+		err = m.check(v, resp)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrVoterUnreachable, err)
 	}
 	return nil
+}
+
+// CheckNoTwin fails if another process answers with this node's ids where the quorum looks for this voter: one of the two
+// runs on a copy of the other's disk, and together they could vote twice. A copy whose original is down cannot be told
+// from a disk that has moved.
+func (m *Mesh) CheckNoTwin(ctx context.Context, s *Status) error {
+	voter, ok := s.voter(m.o.Identity.NodeID)
+	if !ok || len(s.Voters) == 1 { // the copy of a single node is a cluster of its own
+		return nil
+	}
+	m.mu.Lock()
+	addr := m.address(voter)
+	here := slices.ContainsFunc(m.self.Endpoints, func(e metadata.VoterEndpoint) bool { return addressOf(e) == addr })
+	m.mu.Unlock()
+	if here {
+		return nil
+	}
+	if resp, err := m.greet(ctx, addr); err == nil && m.check(voter, resp) == nil && !bytes.Equal(resp.Self, m.request(nil).Self) {
+		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory", m.o.Identity, addr)
+	}
+	return nil
+}
+
+// greet asks who is at an address.
+func (m *Mesh) greet(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
+	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
+	defer cancel()
+	conn, err := m.dial(limited, addr)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	resp, err := conn.Request(limited, m.request(nil))
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*wire.QuorumPeerResponse), nil
 }
 
 // statement is what this node says of itself with each request and answer; mu is held.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/stelelog/stele/internal/wire"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -116,9 +117,17 @@ func (m *Mesh) fetchPieces(ctx context.Context, addr string, epoch int32, d *Dow
 	}
 	defer conn.Close()
 	for {
+		began := time.Now()
 		whole, err := m.fetchPiece(ctx, conn, epoch, d)
 		if err != nil || whole {
 			return err
+		}
+		// A pause as long as the piece took leaves half of the leader's disk and link to the quorum's own work, however
+		// fast they are.
+		select {
+		case <-time.After(time.Since(began)):
+		case <-ctx.Done():
+			return ctx.Err()
 		}
 	}
 }
