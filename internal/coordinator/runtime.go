@@ -57,8 +57,7 @@ func New(opts Options) *Runtime {
 
 func decodeGroupRecord(key, value []byte) (rec group.Record, known bool, err error) {
 	rec, err = group.DecodeRecord(key, value)
-	var unknown *group.UnknownRecordTypeError
-	if errors.As(err, &unknown) {
+	if _, unknown := errors.AsType[*group.UnknownRecordTypeError](err); unknown {
 		return nil, false, nil
 	}
 	return rec, true, err

@@ -208,11 +208,11 @@ func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		n, err := r.replayBatch(b, seen)
-		records += n
 		if b.LastOffset() < r.partition.HighWatermark() {
 			r.shard.Committed(b.NextOffset())
 		}
+		n, err := r.replayBatch(b, seen)
+		records += n
 		return err
 	})
 	if err != nil {

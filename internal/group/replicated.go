@@ -103,6 +103,10 @@ func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 		})
 		r.offsets[key.group] = t
 	}
+	if r.journal.Final(offset) { // nearly all of a load
+		t.SetFinal(key.TopicPartition, entry)
+		return
+	}
 	t.Set(key.TopicPartition, entry)
 	r.noteOffsets(offset, key.group, t)
 }

@@ -169,7 +169,8 @@ func (s *Shard) ReplayEndTxn(offset, producerID int64, commit bool) {
 func (s *Shard) Revert(offset int64) { s.replicated.revert(offset) }
 
 // Committed says that records below the high watermark hw can no longer be lost: reads see them, and what
-// was kept to revert them is dropped. While loading it should be called now and then, for the same reason.
+// was kept to revert them is dropped. While loading it should be called now and then, for the same reason;
+// told before records are replayed, it saves keeping anything for them.
 func (s *Shard) Committed(hw int64) { s.replicated.commit(hw) }
 
 // EndOffset is one above the last offset replayed.

@@ -8,9 +8,10 @@ type Journal struct {
 	// entries has one for each change that is not settled, oldest first.
 	//
 	// Invariant: offsets in it never decrease.
-	entries   []journalEntry
-	endOffset int64 // one above the last offset replayed
-	settled   int64 // changes below it can no longer be reverted
+	entries       []journalEntry
+	endOffset     int64 // one above the last offset replayed
+	settled       int64 // changes below it can no longer be reverted
+	highWatermark int64 // may be above endOffset while a log is loaded
 }
 
 // A Changed is the table that a record changed.
@@ -30,6 +31,10 @@ func (j *Journal) EndOffset() int64 { return j.endOffset }
 
 // Open is how many changes are not settled.
 func (j *Journal) Open() int { return len(j.entries) }
+
+// Final says that the record at offset, and all before it, were known to be committed when they were replayed: its change
+// needs no note, see Table.SetFinal.
+func (j *Journal) Final(offset int64) bool { return offset < j.highWatermark && len(j.entries) == 0 }
 
 // Advance moves the end of what was replayed. Offsets that go back are an error of the runtime, never of a
 // client or a log: carrying on would corrupt the undo log.
@@ -65,6 +70,7 @@ func (j *Journal) Revert(offset int64) {
 
 // Commit makes every record below the high watermark hw part of the committed state.
 func (j *Journal) Commit(hw int64) {
+	j.highWatermark = max(j.highWatermark, hw)
 	j.settled = max(j.settled, min(hw, j.endOffset))
 	n := 0
 	for ; n < len(j.entries) && j.entries[n].offset < hw; n++ {

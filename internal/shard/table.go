@@ -38,7 +38,7 @@ type tableChange[K comparable, V any] struct {
 
 // NewTable makes an empty table.
 func NewTable[K comparable, V any](watch Watch[K, V]) *Table[K, V] {
-	return &Table[K, V]{newest: map[K]V{}, first: map[K][]Value[V]{}, watch: watch}
+	return &Table[K, V]{newest: map[K]V{}, watch: watch}
 }
 
 // Newest is the newest state, for reading.
@@ -79,6 +79,14 @@ func (t *Table[K, V]) CommittedKeys(f func(K)) {
 // Set gives a key a value.
 func (t *Table[K, V]) Set(key K, value V) { t.change(key, Value[V]{value, true}) }
 
+// SetFinal is Set for a change that is committed at once, at half the cost. No change may be unsettled.
+func (t *Table[K, V]) SetFinal(key K, value V) {
+	t.put(key, Value[V]{value, true})
+	if t.watch.Settled != nil {
+		t.watch.Settled(key, value, true)
+	}
+}
+
 // Remove takes a key away.
 func (t *Table[K, V]) Remove(key K) { t.change(key, Value[V]{}) }
 
@@ -86,6 +94,9 @@ func (t *Table[K, V]) change(key K, to Value[V]) {
 	v, ok := t.newest[key]
 	was := Value[V]{v, ok}
 	t.undo = append(t.undo, tableChange[K, V]{key, to, was})
+	if t.first == nil {
+		t.first = map[K][]Value[V]{}
+	}
 	t.first[key] = append(t.first[key], was)
 	t.put(key, to)
 }
@@ -128,9 +139,8 @@ func (t *Table[K, V]) SettleFirst() {
 	t.undo[0] = tableChange[K, V]{} // its values are not kept by the array
 	t.undo = t.undo[1:]
 	if len(t.undo) == 0 {
-		t.undo = nil
-	}
-	if was := t.first[settled.key]; len(was) > 1 {
+		t.undo, t.first = nil, nil // a map never shrinks, and there are several tables for each group
+	} else if was := t.first[settled.key]; len(was) > 1 {
 		t.first[settled.key] = was[1:]
 	} else {
 		delete(t.first, settled.key)
