@@ -10,6 +10,9 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 		return nil // producers of before KIP-447 say nothing of the member
 	}
 	m, ok := g.members.Get(c.memberID)
+	if !ok && mutantStrangerCommits {
+		return nil
+	}
 	if !ok {
 		return ErrUnknownMemberID
 	}

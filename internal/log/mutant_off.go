@@ -5,6 +5,7 @@ package log
 // Planted bugs that builds with the tag "mutants" can switch on, to show that some test sees them. In this build they are
 // constants, and the compiler removes them.
 const (
+	mutantMarkerKeepsGuard = false
 	mutantStableTooEarly   = false
 	mutantCutsUnderReaders = false
 	mutantLazyLargest      = false

@@ -61,7 +61,7 @@ func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []TopicP
 	}
 	left := make([]TopicPartition, 0, len(out.left))
 	for _, tp := range out.left {
-		if !slices.Contains(partitions, tp) {
+		if !slices.Contains(partitions, tp) && !mutantCompletesEarly {
 			left = append(left, tp)
 		}
 	}

@@ -9,6 +9,7 @@
 // TestTransactionSim drives both coordinators' shards and real logs: workers copy a topic in transactions of either
 // protocol version, as members of one group that moves between the classic and the consumer protocol. They are killed,
 // paused and replaced while they live; leaders and coordinators are lost with what they had not replicated. It checks
-// P6, P9 and P11 of docs/design.md, and every assignment against a model of the legal ones. Replication, the
+// that readers get nothing undecided or aborted (P6), that offsets keep their epochs and never go back (P9), that a
+// transaction is visible once and whole or not at all (P11), and every assignment against a model. Replication, the
 // coordinators' runtime and the requests between brokers are modelled here; test/chaos runs the real ones.
 package sim

@@ -22,6 +22,9 @@ txn-markers-not-resumed     ./test/sim
 txn-fence-keeps-epoch       ./test/sim
 group-unstable-unseen       ./test/sim
 log-stable-too-early        ./test/sim
+txn-completes-early         ./test/sim
+group-stranger-commits      ./test/sim
+log-marker-keeps-guard      ./test/sim
 server-produce-overtakes    ./internal/server
 log-cuts-under-readers      ./internal/log
 log-lazy-largest            ./internal/log

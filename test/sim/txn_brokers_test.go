@@ -79,7 +79,13 @@ func (w *pipeline) verify(p *partition, by producer, take func() (log.TxnGuard, 
 	}
 	req := by.adds(p)
 	req.VerifyOnly = !by.v2()
-	rpc(w, route{5 * time.Second, true}, errRetry, func(reply func(error)) { w.add(req, reply) }, verified)
+	rpc(w, route{5 * time.Second, true}, errRetry, func(reply func(error)) { w.add(req, reply) }, func(err error) {
+		if w.fault(2, "verification answered late") {
+			w.after(w.between(0, 3*time.Second), func() { verified(err) })
+		} else {
+			verified(err)
+		}
+	})
 }
 
 // produce is Produce at the leader.

@@ -57,6 +57,7 @@ func (h *host[S, R]) load() {
 	for offset := int64(0); offset < h.end(); {
 		batches, _ := h.fetch(offset, 1<<20, false)
 		for _, b := range batches {
+			h.shard.Committed(b.NextOffset())
 			for _, e := range entriesOf(b) {
 				if e.marker {
 					h.shard.ReplayEndTxn(offset, e.producerID, e.commit)
@@ -65,9 +66,9 @@ func (h *host[S, R]) load() {
 				}
 				offset++
 			}
-			h.shard.Committed(offset)
 		}
 	}
+	h.shard.Committed(h.hw)
 	h.apply(h.shard.Loaded(h.w.now))
 }
 

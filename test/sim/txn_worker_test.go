@@ -72,7 +72,7 @@ func retriable(err error) bool {
 func (k *worker) insist(impatient bool, serve func(reply func(error)), then func(error)) {
 	rpc(k.w, route{requestTimeout, k.producer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
-			if retriable(err) && !(impatient && k.w.fault(20, "producer gives up waiting")) {
+			if retriable(err) && !(impatient && errors.Is(err, errRetry) && k.w.fault(30, "producer gives up waiting")) {
 				k.soon(func() { k.insist(impatient, serve, then) })
 			} else {
 				then(err)
@@ -212,7 +212,7 @@ func (k *worker) write(t *transaction, writes []write) {
 		}
 		return
 	}
-	k.insist(t.by.v2(), writes[0], func(err error) {
+	k.insist(true, writes[0], func(err error) {
 		switch {
 		case err == nil:
 			k.write(t, writes[1:])
@@ -220,15 +220,17 @@ func (k *worker) write(t *transaction, writes []write) {
 			k.end(t, "aborted, the group refused its offsets")
 		case !retriable(err) && !errors.Is(err, log.ErrInvalidTxnState) && !errors.Is(err, txn.ErrTransactionAbortable):
 			k.fenced(err)
-		case t.by.v2():
-			k.end(t, "aborted with a write under way")
 		default:
-			k.initProducer() // its sequences have a gap
+			k.end(t, gaveUp)
 		}
 	})
 }
 
-const committed = "committed"
+// Ends of a transaction after which there is more to do.
+const (
+	committed = "committed"
+	gaveUp    = "aborted with a write under way"
+)
 
 func (k *worker) end(t *transaction, how string) {
 	t.commits = how == committed
@@ -256,7 +258,7 @@ func (k *worker) end(t *transaction, how string) {
 		if t.by.v2() {
 			k.newEpoch(next.ProducerID, next.ProducerEpoch)
 		}
-		if k.w.fault(2, "producer asks for a new epoch") {
+		if gap := how == gaveUp && !t.by.v2(); gap || k.w.fault(2, "producer asks for a new epoch") { // a gap in its sequences
 			k.initProducer()
 		} else {
 			k.soon(k.poll)
