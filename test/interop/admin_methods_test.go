@@ -4,9 +4,7 @@ package interop
 
 import (
 	"context"
-	"fmt"
 	"maps"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -20,11 +18,7 @@ import (
 // compileJava compiles programs of the folder java and returns a class path with them and more.
 func compileJava(classpath string, files ...string) (string, error) {
 	dir := filepath.Join(scratch, "classes-"+strings.TrimSuffix(filepath.Base(files[0]), ".java"))
-	args := append([]string{"-nowarn", "-cp", classpath, "-d", dir}, files...)
-	if out, err := exec.Command("javac", args...).CombinedOutput(); err != nil {
-		return "", fmt.Errorf("javac: %w\n%s", err, out)
-	}
-	return classpath + ":" + dir, nil
+	return reference.Compile(context.Background(), classpath, dir, files...)
 }
 
 // TestAdminMethods calls every method of Kafka's Admin and checks what it answers. java/AdminMethods.java has the

@@ -29,25 +29,11 @@ import (
 // appClasses resolves the pom.xml of a folder in apps, compiles the programs beside it, and returns a class path with
 // all.
 func appClasses(folder string) (string, error) {
-	script, err := reference.Script()
-	if err != nil {
-		return "", err
-	}
-	cmd := exec.Command(script, "classpath")
-	if cmd.Env, err = appEnv(folder); err != nil {
-		return "", err
-	}
-	cmd.Stderr = clientLog(folder)
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("kafka.sh classpath for %s: %w; see %s.log", folder, err, folder)
-	}
-	cp := strings.TrimSpace(string(out))
 	programs, err := filepath.Glob(filepath.Join("apps", folder, "*.java"))
-	if err != nil || len(programs) == 0 {
-		return cp, err
+	if err != nil {
+		return "", err
 	}
-	return compileJava(cp, programs...)
+	return reference.Programs(context.Background(), filepath.Join("apps", folder, "pom.xml"), filepath.Join(scratch, "classes-"+folder), programs...)
 }
 
 func appEnv(folder string) ([]string, error) {

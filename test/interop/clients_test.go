@@ -67,9 +67,6 @@ var limits = map[string]map[string]limit{
 		"admin-delete-records":      {"stele has no command that deletes records", errCannot.Error()},
 		"admin-delete-group-offset": {"stele has no command that deletes single commits", errCannot.Error()},
 	},
-	"franz-go": {
-		"rebalance-consumer": {"kgo takes part in classic groups only", errCannot.Error()},
-	},
 }
 
 // limitOf is what keeps a client from a scenario, and its name in the table.

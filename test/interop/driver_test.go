@@ -37,6 +37,7 @@ type request struct {
 	Op              string            `json:"op"`
 	Bootstrap       string            `json:"bootstrap"`
 	Topic           string            `json:"topic,omitempty"`
+	Pattern         string            `json:"pattern,omitempty"` // of the op join, in place of the topic
 	Codec           string            `json:"codec,omitempty"`
 	Records         []record          `json:"records,omitempty"`
 	Transaction     string            `json:"transaction,omitempty"` // commit or abort
@@ -54,7 +55,8 @@ type answer struct {
 	Error   string      `json:"error"`
 	Cannot  bool        `json:"cannot"` // the error is that the client has no way to do this
 	Records []record    `json:"records"`
-	Count   int         `json:"count"` // of the op end-stream: how many records were acknowledged
+	Count   int         `json:"count"`   // of the op end-stream: how many records were acknowledged
+	Changes []change    `json:"changes"` // of a member; Driver.java and driver.py tell them
 	Admin   adminAnswer `json:"admin"`
 }
 

@@ -191,11 +191,15 @@ type franzMember struct {
 }
 
 func (f franz) join(_ context.Context, topic, group, protocol string) (member, error) {
-	if protocol != "classic" {
-		return nil, errCannot
+	return f.joinWith(topic, group, protocol)
+}
+
+func (f franz) joinWith(topic, group, protocol string, opts ...kgo.Opt) (member, error) {
+	if protocol == "consumer" {
+		opts = append(opts, kgo.ServerSideBalancer())
 	}
-	cl, err := kgo.NewClient(kgo.SeedBrokers(f.addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group),
-		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.AutoCommitInterval(200*time.Millisecond))
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(f.addr), kgo.ConsumeTopics(topic), kgo.ConsumerGroup(group),
+		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()), kgo.AutoCommitInterval(200*time.Millisecond))...)
 	if err != nil {
 		return nil, err
 	}

@@ -45,7 +45,7 @@ func (c *three) bootstrap() string {
 			all = append(all, n.Addr())
 		}
 	}
-	return strings.Join(all, ",")
+	return strings.Join(slices.Compact(all), ",")
 }
 
 // newThree makes the nodes of a cluster, not started, each with the same settings.

@@ -84,6 +84,37 @@ func ToolClass(name string) string {
 	return tools + name
 }
 
+// Programs resolves the jars that another pom.xml names, compiles Java sources against them into dir, and returns a
+// class path with both.
+func Programs(ctx context.Context, pom, dir string, sources ...string) (string, error) {
+	script, err := Script()
+	if err != nil {
+		return "", err
+	}
+	if pom, err = filepath.Abs(pom); err != nil {
+		return "", err
+	}
+	var complaints strings.Builder
+	resolve := exec.CommandContext(ctx, script, "classpath")
+	resolve.Env, resolve.Stderr = append(os.Environ(), "STELE_REFERENCE_POM="+pom), &complaints
+	jars, err := resolve.Output()
+	if err != nil {
+		return "", fmt.Errorf("kafka.sh classpath for %s: %w\n%s", pom, err, &complaints)
+	}
+	return Compile(ctx, strings.TrimSpace(string(jars)), dir, sources...)
+}
+
+// Compile compiles Java sources, if there are any, into dir, and returns the class path with them.
+func Compile(ctx context.Context, classPath, dir string, sources ...string) (string, error) {
+	if len(sources) == 0 {
+		return classPath, nil
+	}
+	if out, err := exec.CommandContext(ctx, "javac", append([]string{"-nowarn", "-cp", classPath, "-d", dir}, sources...)...).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("javac: %w\n%s", err, out)
+	}
+	return classPath + ":" + dir, nil
+}
+
 // portsTried counts the ports that FreePort has looked at.
 var portsTried atomic.Int64
 

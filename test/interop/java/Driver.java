@@ -7,6 +7,8 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
 import java.time.Duration;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.Base64;
 import java.util.Collection;
@@ -25,9 +27,11 @@ import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.admin.RecordsToDelete;
 import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -320,17 +324,39 @@ public class Driver {
     }
 
     /** A member of a group that polls and commits in a thread of its own until it is told to leave. */
-    static class Member implements Runnable {
+    static class Member implements Runnable, ConsumerRebalanceListener {
         final Consumer<byte[], byte[]> consumer;
         final ArrayNode seen = JSON.createArrayNode();
+        final ArrayNode changes = JSON.createArrayNode();
         final Thread thread = new Thread(this);
         volatile boolean leaving;
         volatile Throwable failure;
 
         Member(JsonNode r) {
             consumer = consumer(r, "group.id", r.get("group").asText());
-            consumer.subscribe(List.of(r.get("topic").asText()));
+            if (r.has("pattern")) {
+                consumer.subscribe(new SubscriptionPattern(r.get("pattern").asText()), this);
+            } else {
+                consumer.subscribe(List.of(r.get("topic").asText()), this);
+            }
             thread.start();
+        }
+
+        @Override
+        public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
+            changed(partitions, true);
+        }
+
+        @Override
+        public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
+            changed(partitions, false);
+        }
+
+        void changed(Collection<TopicPartition> partitions, boolean owns) {
+            long now = ChronoUnit.MICROS.between(Instant.EPOCH, Instant.now());
+            synchronized (seen) {
+                partitions.forEach(p -> changes.addObject().put("micros", now).put("partition", p.toString()).put("owns", owns));
+            }
         }
 
         @Override
@@ -358,6 +384,7 @@ public class Driver {
             ObjectNode answer = JSON.createObjectNode();
             synchronized (seen) {
                 answer.set("records", seen.deepCopy());
+                answer.set("changes", changes.deepCopy());
             }
             if (failure != null) {
                 answer.put("error", failure.toString());

@@ -155,11 +155,19 @@ class Member:
         self.consumer = Consumer(
             config(request, group_id=request["group"], auto_offset_reset="earliest", enable_auto_commit=False)
         )
-        self.consumer.subscribe([request["topic"]])
+        self.consumer.subscribe(
+            [request.get("pattern") or request["topic"]],
+            on_assign=lambda _, partitions: self.changed(partitions, True),
+            on_revoke=lambda _, partitions: self.changed(partitions, False),
+        )
+        self.seen, self.changes, self.failure, self.leaving = [], [], None, False
         self.commits = "enable.auto.commit" not in (request.get("config") or {})
-        self.seen, self.failure, self.leaving = [], None, False
         self.thread = threading.Thread(target=self.run, daemon=True)
         self.thread.start()
+
+    def changed(self, partitions, owns):
+        now = time.time_ns() // 1000
+        self.changes += [{"micros": now, "partition": "%s-%d" % (p.topic, p.partition), "owns": owns} for p in partitions]
 
     def run(self):
         try:
@@ -175,7 +183,7 @@ class Member:
             self.consumer.close()
 
     def records(self):
-        answer = {"records": list(self.seen)}
+        answer = {"records": list(self.seen), "changes": list(self.changes)}
         if self.failure is not None:
             answer["error"] = self.failure
         return answer
