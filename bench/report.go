@@ -142,7 +142,7 @@ func (r *report) add(of row, figures []figure) {
 // markdown writes a table for each section. A ratio in bold misses its reach.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
-	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionReplicated, sectionPauses, sectionCluster} {
+	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionReplicated, sectionPauses, sectionCluster, sectionGroups} {
 		var rows []rowReport
 		var columns []figure
 		for _, row := range r.Rows {

@@ -66,6 +66,7 @@ func allRows(every bool) []row {
 		row{name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three, measure: (*bench).controllerFailover},
 		row{name: fmt.Sprintf("kill -9 of a broker to an acknowledged write in each of the partitions it led (of %d)", failoverPartitions), section: sectionCluster, fixture: three, measure: (*bench).brokerDeath})
 	rows = append(rows, row{name: "9,000 leaderships: created by one request, and served elsewhere after kill -9", section: sectionCluster, measure: (*bench).leaderships})
+	rows = append(rows, groupRows...)
 	base := load{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1}
 	with := func(change func(*load)) load {
 		l := base

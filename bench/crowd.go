@@ -1,0 +1,147 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/bench/probe"
+)
+
+// A crowd is very many members of the consumer protocol, spoken for by hand over a few connections.
+type crowd struct {
+	conns     chan *probe.Conn // those that are free
+	share     int              // partitions that each member is to have
+	satisfied atomic.Int64     // members that have it
+
+	mu        sync.Mutex
+	latencies []time.Duration
+}
+
+// crowdRow: so many groups of so many members join within one heartbeat interval, on a topic of so many partitions. Once each
+// has its share they stay for longer than a session. Any error in an answer, such as that a member was removed, fails the row.
+func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]figure, error) {
+	return func(b *bench, _ []server, _ *row) ([]figure, error) {
+		servers, stop, err := b.start(-1)
+		if err != nil {
+			return nil, err
+		}
+		defer stop()
+		all := sample{}
+		for _, s := range servers {
+			if err = errors.Join(b.createTopic(s, "crowded", partitions), b.coordinates(s)); err == nil {
+				all[s.name()], err = b.crowd(s, groups, members, partitions/members)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", s.name(), err)
+			}
+			s.kill() // or it would remove all those members while the other is measured
+		}
+		samples := []sample{all}
+		return []figure{
+			makeFigure("whole", "ms", samples), makeFigure("p99", "heartbeat p99, ms", samples),
+			makeFigure("cpu", "CPU per heartbeat, µs", samples), makeFigure("memory", "peak RSS, MB", samples),
+		}, nil
+	}
+}
+
+func (b *bench) crowd(s server, groups, members, share int) (map[string]float64, error) {
+	c := &crowd{conns: make(chan *probe.Conn, 64), share: share}
+	for range cap(c.conns) {
+		conn, err := probe.Dial(s.addr(), adminTimeout)
+		if err != nil {
+			return nil, err
+		}
+		defer conn.Close()
+		c.conns <- conn
+	}
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, end := context.WithCancelCause(b.ctx)
+	defer end(nil)
+	total, began := groups*members, time.Now()
+	for n := range total {
+		running.Go(func() {
+			end(c.member(ctx, fmt.Sprint("group-", n%groups), fmt.Sprintf("%022d", n), heartbeatInterval*time.Duration(n)/time.Duration(total)))
+		})
+	}
+	err := b.within("every member has its share", func() bool { return ctx.Err() != nil || c.satisfied.Load() == int64(total) })
+	whole := time.Since(began)
+	c.takeLatencies()
+	before, errBefore := probe.CPU(s.pid())
+	select {
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	case <-time.After(sessionTimeout + heartbeatInterval):
+	}
+	after, errAfter := probe.CPU(s.pid())
+	peak, errPeak := probe.PeakRSS(s.pid())
+	latencies := c.takeLatencies()
+	slices.Sort(latencies)
+	return map[string]float64{
+		"whole": ms(whole), "p99": ms(latencies[len(latencies)*99/100]), "cpu": 1000 * ms(after-before) / float64(len(latencies)), "memory": float64(peak) / mega,
+	}, errors.Join(err, errBefore, errAfter, errPeak)
+}
+
+func (c *crowd) takeLatencies() (taken []time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	taken, c.latencies = c.latencies, nil
+	return taken
+}
+
+// member joins after a wait and sends heartbeats until ctx ends. It acknowledges a new assignment at once.
+func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration) error {
+	req := &kmsg.ConsumerGroupHeartbeatRequest{
+		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: []string{"crowded"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+	}
+	for owned := 0; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(wait):
+		}
+		resp, err := c.heartbeat(req)
+		if err != nil {
+			return fmt.Errorf("member %s of %s: %w", id, group, err)
+		}
+		req.MemberEpoch, req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.Topics = resp.MemberEpoch, -1, nil, nil
+		if wait = time.Duration(resp.HeartbeatIntervalMillis) * time.Millisecond; resp.Assignment == nil {
+			continue
+		}
+		if owned == c.share {
+			c.satisfied.Add(-1)
+		}
+		owned, wait, req.Topics = 0, 0, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+		for _, t := range resp.Assignment.Topics {
+			owned += len(t.Partitions)
+			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
+		}
+		if owned == c.share {
+			c.satisfied.Add(1)
+		}
+	}
+}
+
+// heartbeat notes how long the answer takes, with the wait for a free connection.
+func (c *crowd) heartbeat(req *kmsg.ConsumerGroupHeartbeatRequest) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
+	began := time.Now()
+	conn := <-c.conns
+	answer, err := conn.Request(req)
+	c.conns <- conn
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.latencies = append(c.latencies, time.Since(began))
+	resp := answer.(*kmsg.ConsumerGroupHeartbeatResponse)
+	return resp, kerr.ErrorForCode(resp.ErrorCode)
+}
