@@ -24,6 +24,10 @@ func TestMain(m *testing.M) {
 	if addr := os.Getenv(crowdEnv); addr != "" {
 		os.Exit(beCrowd(addr))
 	}
+	if len(os.Args) > 1 && os.Args[1] == copierArg {
+		fmt.Fprintln(os.Stderr, beCopier(os.Args[2:]))
+		os.Exit(1)
+	}
 	flag.Parse()
 	os.Exit(run(m))
 }
