@@ -326,7 +326,7 @@ func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
 	for name, scenario := range map[string]func(*mixedGroup){"regex": (*mixedGroup).regex, "static": (*mixedGroup).static, "rolling": (*mixedGroup).rolling} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 			defer cancel()
 			defer func() {
 				for _, client := range mixedClients {

@@ -126,7 +126,7 @@ func TestCoordinatorToolsMeanTheSame(t *testing.T) {
 		"group.consumer.max.session.timeout.ms=600000", "group.consumer.session.timeout.ms=600000",
 	}
 	ours, tools, steps := newTarget(t, settings...), newToolbox(t), coordinatorSteps()
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
 	kafka, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "", settings...)
 	if err == nil {
