@@ -56,7 +56,10 @@ func TestExactlyOnce(t *testing.T) {
 		}
 	}, func(ctx context.Context) {
 		for order, n := turns.Perm(len(apps)), 0; pause(ctx, time.Duration(2000+turns.IntN(8000))*time.Millisecond); n++ {
-			apps[order[n%len(apps)]].kill()
+			// Streams has its state to restore after a kill: killed as often as the others, it would hardly ever be at work.
+			if a, turn := apps[order[n%len(apps)]], n/len(apps); a.name != "streams" || turn%3 == 1 {
+				a.kill()
+			}
 		}
 	})
 	c.underFire(random, fireTime(t, 2*time.Minute), hurts, append(topics, "__consumer_offsets", "__transaction_state"), func(string) { out.letResume() })
