@@ -57,7 +57,7 @@ func (r *mover) execute(ctx context.Context, l *layout, plan reassignPlan) error
 	return r.verify(ctx, l, plan)
 }
 
-// assign returns the partitions that were changed. It is no error that a move ended before it could be cancelled.
+// assign returns the partitions that were changed, also beside an error. It is no error that a move ended before it could be cancelled.
 func (r *mover) assign(ctx context.Context, req kadm.AlterPartitionAssignmentsReq) (changed kadm.TopicsSet, err error) {
 	answers, err := r.admin.AlterPartitionAssignments(ctx, req)
 	if err != nil {
@@ -66,11 +66,11 @@ func (r *mover) assign(ctx context.Context, req kadm.AlterPartitionAssignmentsRe
 	for _, a := range answers.Sorted() {
 		if a.Err == nil {
 			changed.Add(a.Topic, a.Partition)
-		} else if !errors.Is(a.Err, kerr.NoReassignmentInProgress) {
-			return nil, failed(fmt.Sprintf("reassign %s-%d", a.Topic, a.Partition), a.Err, a.ErrMessage)
+		} else if !errors.Is(a.Err, kerr.NoReassignmentInProgress) && err == nil {
+			err = failed(fmt.Sprintf("reassign %s-%d", a.Topic, a.Partition), a.Err, a.ErrMessage)
 		}
 	}
-	return changed, nil
+	return changed, err
 }
 
 // await tells the progress on standard error, and returns the layout in which the plan is done or has ceased to move.
@@ -201,17 +201,14 @@ func (r *mover) abandon(ctx context.Context, l *layout, plan reassignPlan) error
 	for _, m := range l.only(plan, moveCopying).Partitions {
 		cancel.CancelAssign(m.Topic, m.Partition)
 	}
-	cancelled, err := r.assign(ctx, cancel)
-	if err != nil {
-		return err
-	}
+	cancelled, refused := r.assign(ctx, cancel)
 	for _, m := range plan.Partitions {
 		if cancelled.Lookup(m.Topic, m.Partition) {
 			reorder.Assign(m.Topic, m.Partition, m.Before)
 		}
 	}
-	_, err = r.assign(ctx, reorder)
-	return err
+	_, err := r.assign(ctx, reorder)
+	return errors.Join(refused, err)
 }
 
 func (r *mover) undo(ctx context.Context, l *layout, plan reassignPlan) error {

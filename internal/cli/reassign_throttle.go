@@ -117,6 +117,9 @@ func (r *mover) unthrottle(ctx context.Context, l *layout, plan reassignPlan) er
 	for _, m := range others {
 		busy = append(busy, except(m.brokers(), busy...)...)
 	}
+	if len(busy) > 0 {
+		r.say("brokers that other moves use keep their rates, and a pause: `stele partition throttle` on those plans sets them anew")
+	}
 	idle := func(m partitionMove) []int32 { return except(m.brokers(), busy...) }
 	return r.setRates(ctx, l, plan, idle, settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, ""))
 }

@@ -410,8 +410,8 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 		return faultf(ErrNotLeaderOrFollower, "broker %d is no replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
 	change := o.change(topic, p, nobody, nobody)
-	if was, ok := p.Directory(b.ID); ok && was != r.Directory && !b.DirectoryOnline(was) {
-		// What made the replica eligible lies in a directory that is gone: in the new one it may begin empty.
+	if was, ok := p.Directory(b.ID); r.Directory == metadata.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
+		// What made the replica eligible is lost, or lies in a directory that is gone: in a new one it may begin empty.
 		change.unclean = []int32{b.ID}
 	}
 	change.dirs[b.ID] = r.Directory

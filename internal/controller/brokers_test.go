@@ -312,6 +312,9 @@ func TestReplicaBegunAnewIsNotEligible(t *testing.T) {
 	topic := k.topic("t", []int32{1, 2})
 	for _, dir := range []metadata.UUID{metadata.DirLost, dirOf(2)} {
 		k.must(k.assignDirectory(2, k.broker(2).Epoch, topic.ID, dir, 0))
+		if p := k.partition("t", 0); len(p.ELR) > 0 {
+			t.Errorf("in %s: %+v", dir, p)
+		}
 	}
 	k.fence(1)
 	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || !slices.Equal(p.ELR, []int32{1}) {

@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"slices"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
@@ -43,6 +45,8 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 		recs = append(recs, &metadata.FeatureLevelRecord{Name: u.Feature, FeatureLevel: u.MaxVersionLevel})
 		if u.Feature == metadata.FeatureELR && u.MaxVersionLevel > 0 {
 			recs = append(o.minISRForELR(), recs...)
+		} else if u.Feature == metadata.FeatureELR {
+			recs = append(o.retireELR(), recs...)
 		}
 	}
 	o.add(recs...)
@@ -110,6 +114,24 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 		return fail("It needs metadata.version %d.", metadata.LevelELR)
 	}
 	return nil
+}
+
+// retireELR leaves partitions as they would be had eligible leaders never been kept: nobody is eligible, which would go
+// stale from now on, and where the ISR is empty the best of those who were is its last member.
+func (o *op) retireELR() (recs []metadata.Record) {
+	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
+		candidates := slices.Concat(p.ELR, p.LastKnownELR)
+		if len(candidates) == 0 {
+			return
+		}
+		rec := metadata.NewPartitionChange(topic.ID, p.ID)
+		rec.EligibleLeaderReplicas, rec.LastKnownELR = []int32{}, []int32{}
+		if len(p.ISR) == 0 && slices.Contains(p.Replicas, candidates[0]) {
+			rec.ISR = candidates[:1]
+		}
+		recs = append(recs, rec)
+	})
+	return recs
 }
 
 // minISRForELR pins the cluster-wide minimum ISR and removes those of single brokers, without which

@@ -139,3 +139,18 @@ func TestKRaftVersionStays(t *testing.T) {
 		}
 	}
 }
+
+// Eligible leader replicas are turned off during an outage: nobody stays eligible, and the partition is led again.
+func TestTurningELROffStrandsNoPartition(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t, "min.insync.replicas=2")
+	k.start(1, 2, 3)
+	k.topic("t", []int32{1, 2}, []int32{3, 2})
+	k.fence(2)
+	k.fence(1)
+	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureELR, 0, 2}))
+	k.unfence(1)
+	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 {
+		t.Errorf("%+v, %+v", lost, led)
+	}
+}

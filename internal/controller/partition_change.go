@@ -162,7 +162,7 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 				return id, true
 			}
 		}
-		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && b.mayLead(b.targetLast[0]) {
+		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && slices.Contains(b.replicas, b.targetLast[0]) && b.mayLead(b.targetLast[0]) {
 			// Where it is the only replica no other can have had more, so this election loses nothing. Kafka calls it
 			// unclean all the same, and a single node would raise that alarm for each partition after each kill.
 			b.isr = []int32{b.targetLast[0]}

@@ -98,7 +98,8 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	b := o.change(topic, p, nobody, nobody)
 	b.replicas, b.isr = without(p.Replicas, p.AddingReplicas...), without(p.ISR, p.AddingReplicas...)
 	b.adding, b.removing = nil, nil
-	if len(b.isr) == 0 && b.how != electUnclean {
+	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
+	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
 		return faultf(ErrInvalidReplicaAssignment, "no replica of before is in sync, and unclean.leader.election.enable is false")
 	}
 	if rec := b.build(); rec != nil {

@@ -61,3 +61,13 @@ func TestRegularExpressionsAreBounded(t *testing.T) {
 		t.Errorf("a job that was cut off writes %s", describeConsumerRecord(fx.Records[0]))
 	}
 }
+
+// Classes that take the parser seconds to fold are refused before it sees them.
+func TestWideRegexIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, wide := range []string{"B-\U0001E942", `B-\x{1E942}`, `\pL`} {
+		if one, many := checkRegex("(?i)["+wide+"]"), checkRegex("(?i)["+strings.Repeat(wide, 2000)+"]"); one != nil || !errors.Is(many, errRegexTooLarge) {
+			t.Errorf("%s: once %v, often %v", wide, one, many)
+		}
+	}
+}

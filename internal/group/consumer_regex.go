@@ -41,11 +41,20 @@ type RegexResult struct {
 // maxRegexSize bounds a regular expression with its repetitions written out, and so the time that one name takes to match.
 const maxRegexSize = 100_000
 
+// beyondASCII finds what can make a class wide. The parser folds the case of such a class rune by rune, milliseconds for
+// each, and no topic's name has these characters.
+var beyondASCII = regexp.MustCompile(`[^\x00-\x7f]|\\x\{|\\[pP]`)
+
+const maxBeyondASCII = 32
+
 var errRegexTooLarge = errors.New("it is too large")
 
 // checkRegex says what is wrong with a regular expression. It compiles nothing, so it is cheap enough for the shard.
 func checkRegex(text string) error {
 	if len(text) > math.MaxInt16 { // it is part of a record's key
+		return errRegexTooLarge
+	}
+	if len(beyondASCII.FindAllStringIndex(text, maxBeyondASCII+1)) > maxBeyondASCII {
 		return errRegexTooLarge
 	}
 	parsed, err := syntax.Parse(text, syntax.Perl)

@@ -2,6 +2,7 @@ package group
 
 import (
 	"fmt"
+	"hash/crc32"
 	"log/slog"
 	"time"
 
@@ -102,6 +103,13 @@ func (b *beat) noteRaised() {
 // epochlessEvery is how often a partition whose commits never have an epoch is told again, in milliseconds.
 const epochlessEvery = int64(time.Hour / time.Millisecond)
 
+// reminderDue says whether a partition's moment in the hour lies between two commits. Each has its own, or the reminders
+// of all would be a storm on the full hour.
+func reminderDue(group string, tp TopicPartition, before, now int64) bool {
+	phase := int64(crc32.ChecksumIEEE([]byte(group+tp.Topic))) + int64(tp.Partition)*61_000
+	return (before+phase)/epochlessEvery != (now+phase)/epochlessEvery
+}
+
 // noteCommit tells what is remarkable about a commit that is about to be written.
 func (s *Shard) noteCommit(fx *Effects, c committer, tp TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
@@ -109,7 +117,7 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp TopicPartition, v *Offse
 		note(fx, ledger.CommitMovedBack, "committed offset moved back", c.group, "topic", tp.Topic, "partition", tp.Partition, "from", old.Offset, "to", v.Offset,
 			"cause", "a lower offset was committed", "actor", s.actorOf(c), "cost", ledger.Cost{Records: old.Offset - v.Offset})
 	}
-	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 || old.CommitTimestamp/epochlessEvery != v.CommitTimestamp/epochlessEvery) {
+	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 || reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
 		note(fx, ledger.EpochlessCommit, "offset committed without a leader epoch", c.group, "topic", tp.Topic, "partition", tp.Partition, "offset", v.Offset,
 			"cause", "the client sent a bare offset", "actor", s.actorOf(c))
 	}

@@ -60,6 +60,7 @@ type Dirs struct {
 	sorted []*Log // in order of name, nil when it must be made anew
 	// futures are the copies of partitions that move to another directory.
 	futures map[TopicPartition]*Log
+	orphans []*Log // closed copies whose logs were not found
 	loaded  bool
 	closed  bool
 

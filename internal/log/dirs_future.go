@@ -108,6 +108,13 @@ func (d *Dirs) Future(tp TopicPartition) (*Log, bool) {
 	return l, ok
 }
 
+// HasOrphanedFuture says whether the start found a copy of that partition, and not the log that it was copied from.
+func (d *Dirs) HasOrphanedFuture(tp TopicPartition, topicID [16]byte) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return slices.ContainsFunc(d.orphans, func(l *Log) bool { return l.tp() == tp && l.o.TopicID == topicID })
+}
+
 // Futures are the copies that there are.
 func (d *Dirs) Futures() []*Log {
 	d.mu.Lock()
@@ -216,14 +223,16 @@ func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int6
 	d.mu.Lock()
 	delete(d.futures, tp)
 	d.mu.Unlock()
+	dir := copied.Dir()
 	failed := func(op string, err error) error {
+		copied.letGo()
+		d.deleteLater(to, dir, 0)
 		to.count.Add(-1)
 		return &StorageError{Dir: to.path, Op: op, Err: err, Offline: !IsFull(err)}
 	}
 	v := copied.View()
 	start, end := v.LogStartOffset, v.EndOffset
 	v.Release()
-	dir := copied.Dir()
 	if err := copied.Flush(); err != nil {
 		return nil, failed("flush the copy of "+tp.String(), err)
 	}
@@ -243,6 +252,7 @@ func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int6
 	if err := d.o.FS.Rename(dir, live); err != nil {
 		return nil, failed("rename "+filepath.Base(dir), err)
 	}
+	dir = live
 	if err := d.o.FS.SyncDir(to.path); err != nil {
 		return nil, failed("sync directory", err)
 	}
@@ -262,7 +272,6 @@ func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int6
 		err = l.AdoptEpochs(copied.epochs) // opening drops a reign without records
 	}
 	if err != nil {
-		d.deleteLater(to, live, 0)
 		return nil, failed("open the copy of "+tp.String(), err)
 	}
 	l.SetHighWatermark(hw)
@@ -411,6 +420,7 @@ func (d *Dirs) matchFutures() {
 			d.o.Logger.Warn("copy left alone: the log that it is a copy of is not here", "topic", l.Topic(), "partition", l.Partition(), "dir", l.Dir())
 			d.mu.Lock()
 			delete(d.futures, l.tp())
+			d.orphans = append(d.orphans, l)
 			d.mu.Unlock()
 			d.dirOf(l).count.Add(-1)
 			l.letGo()

@@ -94,6 +94,16 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	m.forgetUnopened(img)
 	m.createMissing(img, changed)
 
+	var topics map[string]bool
+	reconfigure := everything
+	if !everything {
+		topics, reconfigure = reconfigured(delta)
+	}
+	if reconfigure {
+		// An ISR that shrank after min.insync.replicas rose must not move a high watermark under the old minimum: those
+		// who left it are eligible leaders.
+		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) { p.raiseMinISR(c.MinISR) })
+	}
 	now := m.now()
 	for _, a := range changed {
 		m.takeRole(a, now, tell)
@@ -101,9 +111,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	tell.done(img.Offset())
 	m.resumeMoves(changed)
 
-	if everything {
-		m.reconfigure(img, nil)
-	} else if topics, any := reconfigured(delta); any {
+	if reconfigure {
 		m.reconfigure(img, topics)
 	}
 }
@@ -278,10 +286,12 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	assigned, _ := a.state.Directory(m.o.BrokerID)
 	path, known := m.o.Directories[assigned]
+	tp := log.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
+	// The controller hears of a move before the swap: the directory that it names may hold only the copy.
+	known = known && !m.o.Dirs.HasOrphanedFuture(tp, a.topic.ID)
 	if known || len(m.o.Directories) == 0 || assigned == metadata.DirUnassigned || a.state.PartitionEpoch == 0 {
 		return path, nil
 	}
-	tp := log.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
 	if path, found := m.o.Dirs.Holds(tp); found {
 		return path, nil
 	}
@@ -403,6 +413,15 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 	if topics == nil && m.cleaner != nil {
 		m.cleaner.SetOptions(m.o.Cleaner(img))
 	}
+	m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
+		p.log().SetConfig(c.Log)
+		p.setMinISR(c.MinISR)
+		p.setThrottled(c)
+	})
+}
+
+// eachConfig calls f for the partitions of topics, nil for all, with their configurations.
+func (m *Manager) eachConfig(img *metadata.Image, topics map[string]bool, f func(*Partition, TopicConfig)) {
 	known := map[string]TopicConfig{}
 	for _, p := range m.partitions() {
 		if topics != nil && !topics[p.topic] {
@@ -413,9 +432,7 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 			c = m.o.TopicConfig(img, p.topic)
 			known[p.topic] = c
 		}
-		p.log().SetConfig(c.Log)
-		p.setMinISR(c.MinISR)
-		p.setThrottled(c)
+		f(p, c)
 	}
 }
 
@@ -435,7 +452,7 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 	}
 	for _, p := range m.partitions() {
 		if mv := m.moveOf(p); mv != nil && (mv.dest == path || p.directory() == path) {
-			go m.endMove(p, "a log directory failed") // this may be the goroutine that moves it
+			mv.cancel(err) // without waiting: this may be the goroutine that moves it
 		}
 		if p.directory() != path {
 			continue

@@ -554,3 +554,21 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 		t.Error(off)
 	}
 }
+
+// min.insync.replicas rises and the ISR falls below it in one delta: the high watermark stays, for the follower that left
+// is an eligible leader.
+func TestRaisedMinISRCountsBeforeTheShrinkBehindIt(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.create("t", 1, 1, 2)
+	if r := n.produceAcks("t", 1, stamped(3, 0)); r.Err != nil {
+		t.Fatal(r.Err)
+	}
+	n.configs["t"] = TopicConfig{MinISR: 2}
+	shrink := metadata.NewPartitionChange(topicID("t"), 0)
+	shrink.ISR = []int32{1}
+	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")}, shrink)
+	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
+		t.Errorf("%+v", pos)
+	}
+}

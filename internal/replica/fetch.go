@@ -93,16 +93,19 @@ func (r *FetchResult) bytes() (n int) {
 // No log is held while it waits.
 func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	res := m.fetch(ctx, req)
-	consumer := req.ReplicaID < 0
+	consumer, throttled := req.ReplicaID < 0, 0
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
 		if f.throttled && !consumer {
-			m.leaderRate.took(f.Records.Length, m.now())
+			throttled += f.Records.Length
 		}
 		m.traffic.all.fetched(f, consumer)
 		if f.traffic != nil {
 			f.traffic.fetched(f, consumer)
 		}
+	}
+	if throttled > 0 {
+		m.leaderRate.took(throttled, m.now())
 	}
 	return res
 }

@@ -359,9 +359,10 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 	}
 	sideBySide(syncing, take)
 	var flushing []*Partition
+	throttled := 0
 	for _, t := range all {
 		if t.p.followerThrottled.Load() {
-			f.m.followerRate.took(len(t.a.Records), f.m.now())
+			throttled += len(t.a.Records)
 		}
 		if t.step == FollowRange {
 			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
@@ -376,6 +377,7 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 			}
 		}
 	}
+	f.m.followerRate.took(throttled, f.m.now())
 	awaitFlushes(ctx, flushing)
 }
 

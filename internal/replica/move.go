@@ -31,7 +31,7 @@ type move struct {
 	dest   string
 	destID metadata.UUID // zero: the controller need not know
 	source Leader
-	cancel context.CancelFunc
+	cancel context.CancelCauseFunc // gives the move up
 	done   chan struct{}
 
 	reported bool   // the controller was told that the replica is in dest
@@ -121,19 +121,25 @@ func (m *Manager) beginMove(p *Partition, path string) {
 			mv.destID = id
 		}
 	}
-	ctx, cancel := context.WithCancel(m.moves.ctx)
+	ctx, cancel := context.WithCancelCause(m.moves.ctx)
 	mv.cancel = cancel
 	m.moves.mu.Lock()
 	defer m.moves.mu.Unlock()
 	if m.moves.ended {
-		cancel()
+		cancel(nil)
 		return
 	}
 	m.moves.all[p] = mv
 	m.moves.running.Go(func() {
 		defer close(mv.done)
-		defer cancel()
-		mv.run(ctx)
+		defer cancel(nil)
+		// A broker that stops keeps the copy, for the next start to go on with.
+		if cause := mv.run(ctx); cause != nil && m.moves.ctx.Err() == nil {
+			mv.giveUp(cause)
+		}
+		m.moves.mu.Lock()
+		defer m.moves.mu.Unlock()
+		delete(m.moves.all, p)
 	})
 }
 
@@ -175,18 +181,15 @@ func (m *Manager) resumeMoves(changed []assignment) {
 
 // endMove gives up a move, if there is one, and its copy. Nothing of it runs any more when it returns.
 func (m *Manager) endMove(p *Partition, cause string) {
-	m.moves.mu.Lock()
-	mv := m.moves.all[p]
-	delete(m.moves.all, p)
-	m.moves.mu.Unlock()
-	if mv == nil {
-		return
+	if mv := m.moveOf(p); mv != nil {
+		mv.cancel(errors.New(cause))
+		<-mv.done
 	}
-	mv.cancel()
-	<-mv.done
-	if p.directory() == mv.dest {
-		return // it was done first
-	}
+}
+
+// giveUp deletes the copy, and takes back what the controller was told.
+func (mv *move) giveUp(cause error) {
+	m, p := mv.m, mv.p
 	m.o.Logger.Info("move to another log directory given up", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
 	if err := m.o.Dirs.DropFuture(log.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
 		m.o.Logger.Warn("copy not deleted", "topic", p.topic, "partition", p.id, "error", err)
@@ -205,14 +208,8 @@ func (m *Manager) reportPlace(p *Partition) {
 	}
 }
 
-// run copies until the copy has taken the partition's place, or ctx ends.
-func (mv *move) run(ctx context.Context) {
-	select {
-	case mv.m.moves.slots <- struct{}{}:
-		defer func() { <-mv.m.moves.slots }()
-	case <-ctx.Done():
-		return
-	}
+// run copies until the copy has taken the partition's place, or says why it never will.
+func (mv *move) run(ctx context.Context) error {
 	mv.p.log().PauseCleaning(true)
 	defer func() { mv.p.log().PauseCleaning(false) }()
 	defer mv.source.Close()
@@ -224,16 +221,16 @@ func (mv *move) run(ctx context.Context) {
 		}
 		copied, ok := mv.m.o.Dirs.Future(log.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
 		if !ok {
-			return // promoted, or its directory has failed
+			return errors.New("the copy is gone")
 		}
 		step, err := mv.round(ctx, copied)
 		switch {
+		case mv.p.directory() == mv.dest:
+			return nil
 		case ctx.Err() != nil:
-			return
 		case step == FollowFail:
 			mv.tell("copy failed", err)
-			go mv.m.endMove(mv.p, err.Error())
-			return
+			return err
 		case err != nil:
 			mv.tell("copying pauses", err)
 			pause = min(max(2*pause, firstBackoff), mv.m.o.FetchBackoff)
@@ -242,6 +239,8 @@ func (mv *move) run(ctx context.Context) {
 		}
 		mv.sleep(ctx, pause)
 	}
+	<-ctx.Done() // whoever has stopped the partition says what becomes of the copy
+	return context.Cause(ctx)
 }
 
 func (mv *move) sleep(ctx context.Context, d time.Duration) {
@@ -279,6 +278,13 @@ func (mv *move) query(copied *log.Log) (q FollowQuery, pos Positions, epochs epo
 
 // round copies what there is, or waits a while for more, as a follower does, and looks whether the move can end.
 func (mv *move) round(ctx context.Context, copied *log.Log) (FollowStep, error) {
+	// Moves take turns round by round: DeleteRecords waits for every copy, also the last in a long line.
+	select {
+	case mv.m.moves.slots <- struct{}{}:
+		defer func() { <-mv.m.moves.slots }()
+	case <-ctx.Done():
+		return FollowIgnore, nil
+	}
 	q, pos, epochs := mv.query(copied)
 	if pos.End == mv.p.Positions().End && mv.accepted() {
 		promoted, err := mv.promote(copied)
@@ -359,7 +365,7 @@ func (mv *move) failure(err error) (FollowStep, error) {
 		return FollowAppend, nil
 	case errors.As(err, &storage) && storage.Offline:
 		mv.m.DirectoryOffline(storage.Dir, storage)
-	case log.IsFull(err):
+	case log.IsFull(err) && !errors.Is(err, errPromote): // a promotion that fails takes the copy with it
 		return FollowBackoff, err
 	}
 	return FollowFail, err
@@ -389,6 +395,10 @@ const lastBytes = 4 << 20
 // promote puts the copy in the partition's place. Appends, changes of role and of the high watermark wait meanwhile. It is
 // false when there is too much left to copy.
 func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
+	// Nothing of the copy was synced so far, and nobody is to wait for that.
+	if err := copied.Flush(); err != nil {
+		return false, err
+	}
 	p := mv.p
 	p.roleMu.Lock()
 	p.mu.Lock()
@@ -403,6 +413,12 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	old := p.log()
 	v := old.View()
 	defer v.Release()
+	// Before anything is appended: behind a batch of the log's latest epoch, records that were cut there would not show.
+	if q, _, _ := mv.query(copied); q.LastFetchedEpoch != NoEpoch && q.FetchOffset > v.LogStartOffset {
+		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch || end < q.FetchOffset {
+			return false, nil // the next fetch finds where they part
+		}
+	}
 	for left := lastBytes; ; {
 		w := copied.View()
 		end := w.EndOffset
@@ -446,9 +462,6 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", errPromote, err)
 	}
-	p.m.moves.mu.Lock()
-	delete(p.m.moves.all, p)
-	p.m.moves.mu.Unlock()
 	p.advanceLocked(p.m.now()) // what waited for a flush is durable in the copy
 	role := p.role.Load()
 	p.m.o.Logger.Info("replica has moved to another log directory", "topic", p.topic, "partition", p.id, "from", from, "to", mv.dest,

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -482,6 +483,83 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 		settle(time.Second)
 		if n.partition("t").directory() != "/b" || n.partition("t").Positions().HighWatermark != 10 {
 			t.Errorf("in %s, %+v", n.partition("t").directory(), n.partition("t").Positions())
+		}
+	})
+}
+
+// A copy that holds records which were cut from the log is not promoted, even if the log's latest batches would fit
+// behind it.
+func TestADivergedCopyIsNotPromoted(t *testing.T) {
+	t.Parallel()
+	n := moving(t)
+	n.create("t", 1)
+	n.mustProduce("t", 5)
+	n.mustProduce("t", 5)
+	p := n.partition("t")
+	copied, err := n.m.o.Dirs.CreateFuture(log.TopicPartition{Topic: "t"}, "/b", 0)
+	if err == nil {
+		_, err = copied.AppendAsFollower([]byte(n.bytesOf()), 0)
+	}
+	if err == nil {
+		err = p.log().TruncateTo(5, "for the test")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.elect("t", 1)
+	n.mustProduce("t", 5)
+	n.mustProduce("t", 5)
+	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(copied); promoted || err != nil {
+		t.Errorf("promoted: %t, %v", promoted, err)
+	}
+}
+
+// The controller has noted a move, and the log's own disk is gone before the swap: no empty log takes its place.
+func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
+	t.Parallel()
+	a, b := metadata.UUID{0: 9, 15: 1}, metadata.UUID{0: 9, 15: 2}
+	with := func(o *Options) { o.Directories = map[metadata.UUID]string{a: "/data", b: "/b"} }
+	n := moving(t, with)
+	n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
+		Leader: 1, Directories: []metadata.UUID{a}})
+	n.mustProduce("t", 5)
+	if _, err := n.m.o.Dirs.CreateFuture(log.TopicPartition{Topic: "t"}, "/b", 0); err != nil {
+		t.Fatal(err)
+	}
+	n.reopen(func() {
+		noted := metadata.NewPartitionChange(topicID("t"), 0)
+		noted.Directories = []metadata.UUID{b}
+		n.replay(noted)
+		if err := n.fs.RemoveAll("/data/t-0"); err != nil {
+			t.Fatal(err)
+		}
+	}, with)
+	if _, err := n.m.Partition("t", 0); !errors.Is(err, ErrDirectoryMissing) {
+		t.Error(err)
+	}
+}
+
+// A full disk at the swap ends the move, and the same wish begins another.
+func TestAMoveThatFailsAtTheSwapCanBeRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := moving(t)
+		n.create("t", 1)
+		n.mustProduce("t", 5)
+		var failed atomic.Bool
+		fault := vfs.NewFault(n.fs)
+		fault.Watch(func(op vfs.Operation) *vfs.Failure {
+			if op.Kind == vfs.OpRename && (strings.HasSuffix(op.Name, "-future") || op.Name == "/b/t-0") && !failed.Swap(true) {
+				return &vfs.Failure{Err: syscall.ENOSPC}
+			}
+			return nil
+		})
+		n.reopen(func() { n.files = fault })
+		for _, want := range []string{"/data", "/b"} {
+			n.move("/b")
+			settle(5 * time.Second)
+			if got := n.replicas(); !slices.Equal(got, []string{want + " live lag 0"}) {
+				t.Errorf("%v, want it in %s", got, want)
+			}
 		}
 	})
 }

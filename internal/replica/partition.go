@@ -209,6 +209,13 @@ func (p *Partition) setMinISR(n int) {
 	}
 }
 
+// raiseMinISR is setMinISR if n is more than the minimum in force.
+func (p *Partition) raiseMinISR(n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.state.SetMinISR(max(n, p.state.minISR))
+}
+
 // append writes one batch as the leader. all: the rule of acks=all applies. leaderEpoch, unless -1, must be the one in
 // force. The role cannot change before the batch is written and published. A batch that is written by a leader without
 // other replicas is acknowledged with that.

@@ -63,7 +63,7 @@ func (r *byteRate) refill(now time.Time) {
 // which they took more than the rate must not cost a new replica the next hour.
 const debtSeconds = 11
 
-// took counts bytes that have passed.
+// took counts the bytes of one whole answer: the bound on the debt would forgive most of it part by part.
 func (r *byteRate) took(n int, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
