@@ -216,6 +216,7 @@ func (e *env) admin(ctx context.Context, flags interface{ Changed(string) bool }
 
 // advice turns the protocol's errors into what to do about them.
 var advice = map[*kerr.Error]string{
+	kerr.DuplicateVoter:            "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
 	kerr.TopicAlreadyExists:        "choose another name, or `stele topic alter` to change it",
 	kerr.UnknownTopicOrPartition:   "no such topic; `stele topic list` shows those that exist",
 	kerr.InvalidTopicException:     "use letters, digits, dot, dash and underscore, at most 249 of them",

@@ -40,6 +40,7 @@ type brokerView struct {
 type quorumMemberView struct {
 	Node         int32  `json:"node"`
 	Role         string `json:"role"`
+	Address      string `json:"address,omitempty"` // where it was tried, when no controller is active
 	LogEndOffset int64  `json:"logEndOffset"`
 	Lag          int64  `json:"lag"`
 	LastFetch    string `json:"lastFetch,omitempty"`
@@ -130,7 +131,7 @@ func describeCluster(ctx context.Context, client *kgo.Client) (clusterView, erro
 	return view, nil
 }
 
-// describeParts fills in the rest, all parts at a time. Each writes fields of its own.
+// describeParts fills in the rest, several parts at a time. Each writes fields of its own.
 func (v *clusterView) describeParts(ctx context.Context, client *kgo.Client) {
 	var parts sync.WaitGroup
 	var mu sync.Mutex
@@ -152,6 +153,9 @@ func (v *clusterView) describeParts(ctx context.Context, client *kgo.Client) {
 		return nil
 	}
 	v.Missing, v.Features = []string{}, []featureView{}
+	part(func(ctx context.Context) []error { return one(describeFeatures(ctx, client, v)) })
+	part(func(ctx context.Context) []error { return one(countTopics(ctx, client, v)) })
+	parts.Wait() // on the same connection they would stand behind a question that no controller answers
 	part(func(limited context.Context) []error {
 		err := describeQuorum(limited, client, v)
 		if err != nil {
@@ -159,8 +163,6 @@ func (v *clusterView) describeParts(ctx context.Context, client *kgo.Client) {
 		}
 		return one(err)
 	})
-	part(func(ctx context.Context) []error { return one(describeFeatures(ctx, client, v)) })
-	part(func(ctx context.Context) []error { return one(countTopics(ctx, client, v)) })
 	part(func(ctx context.Context) (errs []error) {
 		v.LogDirs, errs = volumesOfEach(ctx, client, v.Brokers)
 		return errs
@@ -199,6 +201,7 @@ func countTopics(ctx context.Context, client *kgo.Client, view *clusterView) err
 	req.Topics = nil // all
 	answer, err := askOne(ctx, client, req)
 	if err != nil {
+		view.Topics, view.Partitions, view.Leaderless, view.UnderISR = -1, -1, -1, -1
 		return failed("list topics", err)
 	}
 	topics := answer.(*kmsg.MetadataResponse).Topics
@@ -233,8 +236,8 @@ func describeQuorum(ctx context.Context, client *kgo.Client, view *clusterView) 
 	}
 	for _, t := range answer.Topics {
 		for _, p := range t.Partitions {
-			if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
-				return failed("describe the quorum", err)
+			if err := quorumError(p.ErrorCode); err != nil {
+				return err
 			}
 			view.QuorumLeader, view.QuorumEpoch, view.HighWatermark = p.LeaderID, p.LeaderEpoch, p.HighWatermark
 			for _, voter := range p.CurrentVoters {
@@ -246,6 +249,18 @@ func describeQuorum(ctx context.Context, client *kgo.Client, view *clusterView) 
 		}
 	}
 	return nil
+}
+
+// quorumError is what the error code of DescribeQuorum's one partition means.
+func quorumError(code int16) error {
+	switch err := kerr.ErrorForCode(code); err {
+	case nil:
+		return nil
+	case kerr.NotLeaderForPartition:
+		return errors.New("describe the quorum: no controller is active; that takes a majority of the voters")
+	default:
+		return failed("describe the quorum", err)
+	}
 }
 
 func describeFeatures(ctx context.Context, client *kgo.Client, view *clusterView) error {
@@ -296,12 +311,16 @@ func (e *env) showCluster(view clusterView) error {
 		return e.json(view)
 	}
 	e.say("cluster %s", view.ClusterID)
-	e.say("topics %d, partitions %d, without leader %d, under-replicated %d", view.Topics, view.Partitions, view.Leaderless, view.UnderISR)
+	if view.Topics >= 0 {
+		e.say("topics %d, partitions %d, without leader %d, under-replicated %d", view.Topics, view.Partitions, view.Leaderless, view.UnderISR)
+	}
 	brokers := table{header: []string{"BROKER", "ADDRESS", "RACK", "STATE"}}
 	for _, b := range view.Brokers {
 		state := "running"
 		if b.Fenced {
 			state = "fenced"
+		} else if view.QuorumLeader < 0 {
+			state = "running when a controller was last active"
 		}
 		brokers.add(b.Broker, fmt.Sprintf("%s:%d", b.Host, b.Port), orNone(b.Rack), state)
 	}
@@ -321,7 +340,10 @@ func (e *env) showQuorum(view clusterView) error {
 	e.say("quorum epoch %s, metadata high watermark %s", orDash(int64(view.QuorumEpoch)), orDash(view.HighWatermark))
 	quorum := table{header: []string{"NODE", "ROLE", "LOG END", "LAG", "LAST FETCH"}}
 	for _, m := range view.Quorum {
-		quorum.add(m.Node, m.Role, orDash(m.LogEndOffset), orDash(m.Lag), orNone(m.LastFetch))
+		if m.Node < 0 {
+			m.Role += " at " + m.Address
+		}
+		quorum.add(orDash(int64(m.Node)), m.Role, orDash(m.LogEndOffset), orDash(m.Lag), orNone(m.LastFetch))
 	}
 	return e.show(nil, quorum)
 }

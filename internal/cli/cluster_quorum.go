@@ -18,7 +18,7 @@ func newClusterQuorum(e *env) *cobra.Command {
 		Use:   "quorum",
 		Short: "Show the controllers: who leads, who votes, how far each has come, who is missing",
 		Long: `Show the controllers: who leads, who votes, how far each has come. When none is active, which
-takes a majority of the voters, each address in controller.quorum.voters is tried, and those that
+takes a majority of the voters, each address that brokers are configured with is tried, and those that
 do not answer are named.`,
 		Example: "  stele cluster quorum\n  stele cluster quorum --output json",
 		Args:    cobra.NoArgs,
@@ -68,10 +68,12 @@ func roll(ctx context.Context, client *kgo.Client, clusterID string) []quorumMem
 			limited, cancel := context.WithTimeout(ctx, partPatience/2)
 			defer cancel()
 			role := roleAnswers
-			if _, err := askController(limited, v.addr, clusterID); err != nil {
+			if who, err := askController(limited, v.addr, clusterID); err != nil {
 				role = roleMissing
+			} else if v.id < 0 {
+				v.id = who.VoterID
 			}
-			members[i] = quorumMemberView{Node: v.id, Role: role, LogEndOffset: -1, Lag: -1}
+			members[i] = quorumMemberView{Node: v.id, Role: role, Address: v.addr, LogEndOffset: -1, Lag: -1}
 		})
 	}
 	calls.Wait()
@@ -83,7 +85,7 @@ type configuredVoter struct {
 	addr string
 }
 
-// configuredVoters is controller.quorum.voters as a broker has it; none if that does not say.
+// configuredVoters are the controllers that a broker is configured with, bootstrap servers with the id -1; none if that does not say.
 func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configuredVoter) {
 	limited, cancel := context.WithTimeout(ctx, partPatience)
 	defer cancel()
@@ -94,20 +96,23 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 	for _, b := range brokers.(*kmsg.DescribeClusterResponse).Brokers {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		resource := kmsg.NewDescribeConfigsRequestResource()
-		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{"controller.quorum.voters"}
+		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{"controller.quorum.voters", "controller.quorum.bootstrap.servers"}
 		req.Resources = append(req.Resources, resource)
 		attempt, cancel := context.WithTimeout(limited, time.Second)
 		answer, err := client.Broker(int(b.NodeID)).Request(attempt, req)
 		cancel()
 		resp, ok := answer.(*kmsg.DescribeConfigsResponse)
-		if err != nil || !ok || len(resp.Resources) == 0 || len(resp.Resources[0].Configs) == 0 || resp.Resources[0].Configs[0].Value == nil {
+		if err != nil || !ok || len(resp.Resources) == 0 || len(resp.Resources[0].Configs) == 0 {
 			continue
 		}
-		for _, one := range strings.Split(*resp.Resources[0].Configs[0].Value, ",") {
-			id, addr, ok := strings.Cut(strings.TrimSpace(one), "@")
-			n, err := strconv.ParseInt(id, 10, 32)
-			if ok && err == nil {
-				voters = append(voters, configuredVoter{int32(n), addr})
+		for _, setting := range resp.Resources[0].Configs {
+			for _, one := range strings.Fields(strings.ReplaceAll(textOf(setting.Value), ",", " ")) {
+				v := configuredVoter{-1, one}
+				if id, addr, ok := strings.Cut(one, "@"); ok {
+					n, _ := strconv.ParseInt(id, 10, 32) // the broker has checked it
+					v = configuredVoter{int32(n), addr}
+				}
+				voters = append(voters, v)
 			}
 		}
 		return voters

@@ -109,6 +109,9 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 	for id := 1; id <= o.nodes; id++ {
 		c.nodes = append(c.nodes, &devNode{c: c, id: id, port: o.port + (id-1)*devStep})
 	}
+	if first := c.nodes[0].addr(); accepts(first) {
+		return fmt.Errorf("%s is in use: stop what runs there, or choose other ports with --port", first)
+	}
 	if err := c.prepare(); err != nil {
 		return err
 	}

@@ -98,8 +98,18 @@ func (x *explanation) remarkOnJumps(p *partitionExplanation, clients map[string]
 			"%s: %s moved the committed offset back from %s to %s", name, e.Actor, e.Details["from"], e.Details["to"])
 	}
 	if e := p.last(ledger.UncleanElection); e != nil {
-		x.remark(e, fmt.Sprintf("stele partition history %s %d; with unclean.leader.election.enable=false a partition waits for a replica that is in sync", p.Topic, p.Partition),
+		why := "with unclean.leader.election.enable=false a partition waits for a replica that is in sync"
+		// The request is told when it is answered, by another node: just before the election, or just after.
+		if asked := lastEvent(p.events, func(a *ledger.Event) bool {
+			return a.Message == ledger.UncleanElectionAsked && a.Time.Sub(e.Time).Abs() < time.Minute
+		}); asked != nil {
+			why = asked.Actor + " asked for this election, which no setting prevents"
+		}
+		x.remark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
 			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %s on is lost, and those offsets are used again", name, e.Node, e.Details["endOffset"])
+	}
+	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
+		x.remark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
 	}
 	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
 		x.remark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %s was removed: %s", name, e.Details["offset"], e.Cause)
@@ -132,7 +142,7 @@ func (x *explanation) remarkOnDisks() {
 			continue
 		}
 		if seen[where] = true; e.Warning {
-			x.remark(e, "stele cluster log-dirs shows its state and what takes the room", "%s: %s (%s)", where, e.Message, e.Cause)
+			x.remark(e, "stele cluster log-dirs shows its state and what takes the room; log.dir.reserve.bytes says how much is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
 		}
 	}
 }

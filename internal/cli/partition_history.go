@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -51,9 +52,15 @@ log start. An epoch without offsets wrote nothing that is still in the log.
 
 Apache Kafka tells the epochs, their offsets and the times of their first records.`,
 		Example: `  stele partition history orders 3
-  stele partition history orders 3 --output json`,
-		Args: cobra.ExactArgs(2),
+  stele partition history orders-3 --output json`,
+		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if at := strings.LastIndexByte(args[0], '-'); len(args) == 1 { // as output names partitions
+				if at <= 0 {
+					return usagef("partition history: PARTITION is missing: write orders 3, or orders-3")
+				}
+				args = []string{args[0][:at], args[0][at+1:]}
+			}
 			partition, err := strconv.ParseUint(args[1], 10, 31)
 			if err != nil {
 				return usagef("partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3", args[1])

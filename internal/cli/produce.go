@@ -207,6 +207,9 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		if o.partition >= 0 && !errors.As(first, &protocol) && strings.Contains(first.Error(), "partitioning choice") {
 			first = fmt.Errorf("there is no partition %d; `stele topic describe %s` lists them", o.partition, o.topic)
 		}
+		if errors.Is(first, kgo.ErrRecordTimeout) {
+			first = fmt.Errorf("%w; `stele topic describe %s` shows partitions without a leader or with too few in sync", first, o.topic)
+		}
 		return d.explain(failed(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic, written, lost), first))
 	}
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {

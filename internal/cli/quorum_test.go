@@ -359,12 +359,22 @@ func TestDynamicQuorum(t *testing.T) {
 		}
 		tr.ok("cluster", "voters", "add", addr(i))
 	}
-	tr.ok("topic", "create", "kept", "--replication-factor", "3")
+	if said := tr.ok("cluster", "quorum"); strings.Contains(said, "observer") {
+		t.Errorf("voters are listed as observers too:\n%s", said)
+	}
+	tr.ok("topic", "create", "kept", "--replication-factor", "3", "--config", "min.insync.replicas=3")
 	for status := tr.nodes[3].host.Status(); len(status.Voters) < 3; status = tr.nodes[3].host.Status() {
 		<-status.Changed()
 	}
 	tr.stop(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
+	for _, command := range []string{"topic describe kept", "events --warnings"} {
+		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(tr.ok(strings.Fields(command)...), "acks=all are refused"); {
+			if time.Now().After(deadline) {
+				t.Fatalf("%s does not say that too few are in sync", command)
+			}
+		}
+	}
 	tr.startWith(dynamic, 1)
 	if _, ok := tr.nodes[1].broker.Image().Topic("later"); !ok {
 		t.Error("the founder does not know what the others decided")
@@ -418,5 +428,14 @@ func TestQuorumSettingsThatCannotWork(t *testing.T) {
 	}
 	if entries, err := os.ReadDir(tr.dataDir(1)); err == nil && len(entries) > 0 {
 		t.Errorf("left behind: %v", entries)
+	}
+}
+
+// A voter is not removed when the rest that answer would be no majority; the silent one itself is.
+func TestRemovalKeepsAMajority(t *testing.T) {
+	t.Parallel()
+	voters := []voterView{{Node: 1, heard: 60_000}, {Node: 2, heard: 59_900}, {Node: 3, heard: 45_000}}
+	if live, dead := checkMajorityWithout(voters, 2), checkMajorityWithout(voters, 3); live == nil || dead != nil {
+		t.Errorf("the live one: %v; the dead one: %v", live, dead)
 	}
 }

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -14,6 +16,7 @@ import (
 
 // layout is where the replicas of some topics are at one moment, and how large they are.
 type layout struct {
+	paused     []string               // ids of brokers
 	brokers    map[int32]brokerLayout // those that are running
 	partitions map[topicPartition]partitionLayout
 	moving     map[topicPartition]partitionMove // the reassignments in progress, of all topics
@@ -61,7 +64,24 @@ func readLayout(ctx context.Context, client *kgo.Client, topics []string) (*layo
 		}
 	}
 	l.readSizes(ctx, client)
+	l.readPauses(ctx, client)
 	return l, nil
+}
+
+// readPauses finds the brokers whose throttled replicas fetch nothing. One that does not answer is not called paused.
+func (l *layout) readPauses(ctx context.Context, client *kgo.Client) {
+	if len(l.moving) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, sizesPatience)
+	defer cancel()
+	described, _ := kadm.NewClient(client).DescribeBrokerConfigs(ctx, slices.Sorted(maps.Keys(l.brokers))...)
+	for _, broker := range described {
+		if rate, _ := rateOf(broker, followerRateSetting); rate == 0 {
+			l.paused = append(l.paused, broker.Name)
+		}
+	}
+	slices.Sort(l.paused)
 }
 
 // readSizes leaves unknown what a broker does not tell: replicas must be movable off one that hangs.

@@ -208,6 +208,9 @@ func (l *layout) view(plan reassignPlan) planView {
 		}
 		v.Partitions, v.ToCopy = append(v.Partitions, move), v.ToCopy+move.ToCopy
 	}
+	for _, id := range l.paused {
+		v.Warnings = append(v.Warnings, "copying to broker "+id+" is paused: `stele partition reassign execute` goes on")
+	}
 	rate := int64(cmp.Or(plan.Throttle, assumedRate))
 	for _, id := range slices.Sorted(maps.Keys(effects)) {
 		b := effects[id]

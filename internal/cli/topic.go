@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -245,11 +246,13 @@ func describeTopic(ctx context.Context, admin *kadm.Client, topic string) (topic
 			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1, HighWatermark: -1,
 		}
 		_, answered := ends.Lookup(topic, p.Partition)
-		switch {
+		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
 		case p.Err != nil:
 			partition.Error = p.Err.Error()
 		case p.Leader >= 0 && !answered:
 			partition.Error = fmt.Sprintf("its leader, broker %d, does not answer", p.Leader)
+		case len(p.ISR) < min(minISR, len(p.Replicas)):
+			partition.Error = "too few in sync: writes with acks=all are refused"
 		}
 		if start, ok := starts.Lookup(topic, p.Partition); ok && start.Err == nil {
 			partition.LogStartOffset = start.Offset

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -37,6 +38,25 @@ type voterView struct {
 	Role         string   `json:"role"`
 	Controllers  []string `json:"controllers"`
 	LogEndOffset int64    `json:"logEndOffset"`
+	heard        int64    // when it answered the leader last, in milliseconds of the leader's clock; -1: never
+}
+
+// voterSilence is for how many milliseconds a voter may say nothing and still count as running.
+const voterSilence = 5000
+
+// checkMajorityWithout refuses a removal that would leave the quorum without a majority, which nothing could take back.
+func checkMajorityWithout(voters []voterView, leaving int32) error {
+	now := slices.MaxFunc(voters, func(a, b voterView) int { return cmp.Compare(a.heard, b.heard) }).heard
+	var silent []int32
+	for _, v := range voters {
+		if v.Node != leaving && now-v.heard > voterSilence {
+			silent = append(silent, v.Node)
+		}
+	}
+	if len(silent) > 0 && 2*len(silent) >= len(voters)-1 {
+		return fmt.Errorf("remove voter %d: the rest would have no majority, for nothing is heard of %s: start or remove those first; --force does it anyway", leaving, joinInts(silent))
+	}
+	return nil
 }
 
 func newVotersList(e *env) *cobra.Command {
@@ -106,12 +126,15 @@ func listVoters(ctx context.Context, client *kgo.Client) (voters []voterView, cl
 	voters = []voterView{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
+			if err := quorumError(p.ErrorCode); err != nil {
+				return nil, "", err
+			}
 			for _, r := range p.CurrentVoters {
 				role := "voter"
 				if r.ReplicaID == p.LeaderID {
 					role = "leader"
 				}
-				voters = append(voters, voterView{r.ReplicaID, metadata.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset})
+				voters = append(voters, voterView{r.ReplicaID, metadata.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset, r.LastFetchTimestamp})
 			}
 		}
 	}
@@ -141,7 +164,7 @@ first: a directory that was emptied must not vote in its place.`,
 				}
 				voter, err := askController(ctx, args[0], clusterID)
 				if err != nil {
-					return fmt.Errorf("ask the controller at %s who it is: %w", args[0], err)
+					return fmt.Errorf("ask the controller at %s who it is (is that its controller listener?): %w", args[0], err)
 				}
 				req := kmsg.NewPtrAddRaftVoterRequest()
 				req.ClusterID, req.VoterID, req.VoterDirectoryID = &clusterID, voter.VoterID, voter.VoterDirectoryID
@@ -199,12 +222,13 @@ func askController(ctx context.Context, addr, clusterID string) (metadata.Voters
 
 func newVotersRemove(e *env) *cobra.Command {
 	var directory string
+	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Take a voter's vote away, alive or not",
 		Long: `Take the vote of a controller away, alive or not: one that will not come back, or whose
-directory is gone. The others go on; with it goes the majority it may have been needed for,
-so remove the dead before you stop more.`,
+directory is gone. It is refused when the voters that answer would be no majority
+afterwards: remove the dead first.`,
 		Example: `  stele cluster voters remove 3
   stele cluster voters remove 3 --directory ICEiIyQlJicoKSorLC0uLw`,
 		Args: cobra.ExactArgs(1),
@@ -221,6 +245,9 @@ so remove the dead before you stop more.`,
 				for _, v := range voters {
 					if v.Node != int32(id) || directory != "" && directory != v.Directory {
 						continue
+					}
+					if err := checkMajorityWithout(voters, v.Node); err != nil && !force {
+						return err
 					}
 					req := kmsg.NewPtrRemoveRaftVoterRequest()
 					req.ClusterID, req.VoterID = &clusterID, v.Node
@@ -242,6 +269,7 @@ so remove the dead before you stop more.`,
 			})
 		},
 	}
+	cmd.Flags().BoolVar(&force, "force", false, "even if the voters that answer would be no majority afterwards")
 	cmd.Flags().StringVar(&directory, "directory", "", "only if its directory has this id")
 	return cmd
 }
@@ -251,7 +279,7 @@ func newClusterUnregister(e *env) *cobra.Command {
 		Use:   "unregister BROKER",
 		Short: "Forget a broker that will not come back",
 		Long: `Forget a broker that will not come back: it leaves every in-sync set, and its features count
-no more. Its replicas stay assigned to it; reassign them (kafka-reassign-partitions.sh does).
+no more. Its replicas stay assigned to it; reassign them (stele partition reassign).
 One that runs is refused: stop it first, and wait until it is fenced. A broker that is started
 again registers again.`,
 		Example: "  stele cluster unregister 4",

@@ -167,3 +167,6 @@ func clip(text string) string {
 	}
 	return strings.Clone(text)
 }
+
+// UncleanElectionAsked is the message of the Admin event by which tools tell such an election from one that a setting allowed.
+const UncleanElectionAsked = "unclean election asked for"

@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -37,7 +38,10 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 			default:
 				part.LeaderID, part.LeaderEpoch, part.HighWatermark = status.LeaderID, status.LeaderEpoch, status.HighWatermark
 				part.CurrentVoters = describeVoters(status, places)
-				part.Observers = h.core.observers.list()
+				part.Observers = slices.DeleteFunc(h.core.observers.list(), func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
+					v, ok := status.voter(o.ReplicaID)
+					return ok && v.VoterDirectoryID == o.ReplicaDirectoryID // it has become a voter since
+				})
 				part.ErrorMessage = message(req.Version, nil)
 			}
 			topic.Partitions = append(topic.Partitions, part)

@@ -237,7 +237,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 				tell.uncleanElection(is, pos)
 			}
 			tell.roleChange(was, is, pos.End, a)
-			m.tellISR(was, is)
+			m.tellISR(p, was, is)
 		}
 		return
 	}
@@ -495,7 +495,7 @@ func (m *Manager) sendISR(p *Partition, change AlterPartition) {
 		was, is, reaction := p.alterPartitionDone(change, outcome, returned)
 		switch reaction {
 		case AlterAdopted:
-			m.tellISR(was, is)
+			m.tellISR(p, was, is)
 		case AlterRetry:
 			time.AfterFunc(AlterPartitionRetry, func() {
 				select {

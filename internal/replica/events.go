@@ -207,20 +207,30 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 }
 
 // tellISR tells and counts one committed change of the in-sync set of a partition that this broker leads.
-func (m *Manager) tellISR(was, is *Role) {
-	if was.Kind != RoleLeader || slices.Equal(was.ISR, is.ISR) {
+func (m *Manager) tellISR(p *Partition, was, is *Role) {
+	if slices.Equal(was.ISR, is.ISR) {
 		return
 	}
-	m.events.isrChanged(len(is.ISR) < len(was.ISR))
+	p.mu.Lock()
+	tooFew := len(is.ISR) < p.state.EffectiveMinISR()
+	p.mu.Unlock()
+	if was.Kind == RoleLeader {
+		m.events.isrChanged(len(is.ISR) < len(was.ISR))
+	} else if !tooFew {
+		return // the election has told who is in sync
+	}
 	full, hidden := m.isrLines.take(m.now())
 	if hidden > 0 {
 		m.o.Logger.Info("isr changes, more of the same", "partitions", hidden)
 	}
-	level := slog.LevelInfo
+	level, message := slog.LevelInfo, "isr change"
+	if tooFew {
+		level, message = slog.LevelWarn, "isr change: fewer than min.insync.replicas, writes with acks=all are refused"
+	}
 	if !full {
 		level = slog.LevelDebug
 	}
-	ledger.ISRChange.Tell(m.o.Logger, level, "isr change", "topic", is.Topic, "partition", is.Partition, "from", was.ISR,
+	ledger.ISRChange.Tell(m.o.Logger, level, message, "topic", is.Topic, "partition", is.Partition, "from", was.ISR,
 		"to", is.ISR, "leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "cause", isrCause(m.image.Load(), was, is))
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
@@ -116,15 +117,29 @@ func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
 			}
 		}
 	case *kmsg.ElectLeadersResponse:
+		message := "election asked for"
+		if r.Msg.(*kmsg.ElectLeadersRequest).ElectionType == 1 {
+			message = ledger.UncleanElectionAsked
+		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				done(p.ErrorCode, "election asked for", t.Topic, "partition", p.Partition)
+				done(p.ErrorCode, message, t.Topic, "partition", p.Partition)
 			}
 		}
 	case *kmsg.AlterPartitionAssignmentsResponse:
+		wanted := map[log.TopicPartition][]int32{}
+		for _, t := range r.Msg.(*kmsg.AlterPartitionAssignmentsRequest).Topics {
+			for _, p := range t.Partitions {
+				wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
+			}
+		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				done(p.ErrorCode, "reassignment begun or cancelled", t.Topic, "partition", p.Partition)
+				if replicas := wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
+					done(p.ErrorCode, "reassignment asked for", t.Topic, "partition", p.Partition, "replicas", replicas)
+				} else {
+					done(p.ErrorCode, "reassignment cancelled", t.Topic, "partition", p.Partition)
+				}
 			}
 		}
 	case *kmsg.IncrementalAlterConfigsResponse:
