@@ -15,6 +15,9 @@ import (
 	"github.com/stelelog/stele/bench/probe"
 )
 
+// crowdTopics are two, since one request cannot make 10,000 partitions.
+var crowdTopics = []string{"crowded-a", "crowded-b"}
+
 // A crowd is very many members of the consumer protocol, spoken for by hand over a few connections.
 type crowd struct {
 	conns     chan *probe.Conn // those that are free
@@ -25,7 +28,7 @@ type crowd struct {
 	latencies []time.Duration
 }
 
-// crowdRow: so many groups of so many members join within one heartbeat interval, on a topic of so many partitions. Once each
+// crowdRow: so many groups of so many members join within one heartbeat interval, on so many partitions. Once each
 // has its share they stay for longer than a session. Any error in an answer, such as that a member was removed, fails the row.
 func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]figure, error) {
 	return func(b *bench, _ []server, _ *row) ([]figure, error) {
@@ -36,7 +39,7 @@ func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]f
 		defer stop()
 		all := sample{}
 		for _, s := range servers {
-			if err = errors.Join(b.createTopic(s, "crowded", partitions), b.coordinates(s)); err == nil {
+			if err = errors.Join(b.createTopic(s, crowdTopics[0], partitions/2), b.createTopic(s, crowdTopics[1], partitions/2), b.coordinates(s)); err == nil {
 				all[s.name()], err = b.crowd(s, groups, members, partitions/members)
 			}
 			if err != nil {
@@ -100,7 +103,7 @@ func (c *crowd) takeLatencies() (taken []time.Duration) {
 // member joins after a wait and sends heartbeats until ctx ends. It acknowledges a new assignment at once.
 func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration) error {
 	req := &kmsg.ConsumerGroupHeartbeatRequest{
-		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: []string{"crowded"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
+		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: crowdTopics, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
 	for owned := 0; ; {
 		select {

@@ -1,7 +1,6 @@
 package group
 
 import (
-	"encoding/binary"
 	"hash/fnv"
 	"slices"
 	"time"
@@ -277,32 +276,34 @@ func (s *Shard) deleteConsumer(g *consumerGroup, fx *Effects) {
 func (s *Shard) topicsHash(names map[string]int) int64 {
 	h := fnv.New64a()
 	some := false
-	var number [8]byte
 	for _, name := range sortedKeys(names) {
-		topic, ok := s.image.Topic(name)
-		if !ok {
-			continue
-		}
-		some = true
-		h.Write(topic.ID[:])
-		h.Write([]byte(name))
-		for partition := range int32(topic.NumPartitions()) {
-			binary.BigEndian.PutUint64(number[:], uint64(partition))
-			h.Write(number[:])
-			p, ok := topic.Partition(partition)
-			if !ok {
-				continue
-			}
-			for _, rack := range s.racksOf(p.Replicas) {
-				h.Write([]byte(rack))
-				h.Write([]byte{0})
-			}
+		if topic, ok := s.image.Topic(name); ok {
+			some = true
+			h.Write(s.topicHash(topic))
 		}
 	}
 	if !some {
 		return 0
 	}
 	return int64(h.Sum64())
+}
+
+// topicHash is worked out once for each image: it looks at every partition, and is wanted at every join of every group.
+func (s *Shard) topicHash(topic *metadata.Topic) []byte {
+	if sum, ok := s.topicHashes[topic.ID]; ok {
+		return sum
+	}
+	h := fnv.New64a()
+	h.Write(topic.ID[:])
+	for _, p := range topic.Partitions().All() {
+		for _, rack := range s.racksOf(p.Replicas) {
+			h.Write([]byte(rack))
+			h.Write([]byte{0})
+		}
+		h.Write([]byte{1})
+	}
+	s.topicHashes[topic.ID] = h.Sum(nil)
+	return s.topicHashes[topic.ID]
 }
 
 // partitionRacks are the racks that have a replica of a partition, sorted.

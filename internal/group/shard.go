@@ -113,11 +113,12 @@ type Effects = shard.Effects[Record]
 // is to be driven. It must be used by one goroutine at a time; none of it survives a crash but what is
 // replayed from the log.
 type Shard struct {
-	config     Config
-	image      *metadata.Image // the newest, by which topics are known
-	replicated *replicated
-	soft       softState
-	held       *held
+	config      Config
+	image       *metadata.Image          // the newest, by which topics are known
+	topicHashes map[metadata.UUID][]byte // as of that image
+	replicated  *replicated
+	soft        softState
+	held        *held
 }
 
 // softState is all that the log does not hold. A revert leaves it alone.
@@ -137,10 +138,11 @@ type finish func(id WriteID, now time.Time, err error, fx *Effects)
 func NewShard(config Config) *Shard {
 	h := &held{shared: config.Memory}
 	return &Shard{
-		config:     config.withDefaults(),
-		held:       h,
-		image:      metadata.EmptyImage(),
-		replicated: newReplicated(h),
+		config:      config.withDefaults(),
+		held:        h,
+		image:       metadata.EmptyImage(),
+		topicHashes: map[metadata.UUID][]byte{},
+		replicated:  newReplicated(h),
 		soft: softState{
 			groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{},
 			writes: map[WriteID]finish{},
@@ -150,7 +152,12 @@ func NewShard(config Config) *Shard {
 
 // SetImage gives the shard the newest metadata: the topics that members of consumer groups subscribe to, and settings of
 // groups. It is called before an event is, whenever there is a newer one.
-func (s *Shard) SetImage(image *metadata.Image) { s.image = image }
+func (s *Shard) SetImage(image *metadata.Image) {
+	if image != s.image {
+		s.image = image
+		clear(s.topicHashes)
+	}
+}
 
 // Replay applies one record of the log at its offset: while loading, and at once for each record that the
 // shard's effects had appended. producerID is that of a transactional batch, and -1 for others.
