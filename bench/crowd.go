@@ -111,7 +111,7 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 			return nil
 		case <-time.After(wait):
 		}
-		resp, err := c.heartbeat(req)
+		resp, err := c.heartbeat(ctx, req)
 		if err != nil {
 			return fmt.Errorf("member %s of %s: %w", id, group, err)
 		}
@@ -134,9 +134,14 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 }
 
 // heartbeat notes how long the answer takes, with the wait for a free connection.
-func (c *crowd) heartbeat(req *kmsg.ConsumerGroupHeartbeatRequest) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
+func (c *crowd) heartbeat(ctx context.Context, req *kmsg.ConsumerGroupHeartbeatRequest) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
 	began := time.Now()
-	conn := <-c.conns
+	var conn *probe.Conn
+	select {
+	case conn = <-c.conns:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 	answer, err := conn.Request(req)
 	c.conns <- conn
 	if err != nil {
