@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -90,8 +92,9 @@ func (b *bench) withTopics(c *trio, partitions int, replicas [][]int32, measure 
 	})
 }
 
-// warmRounds is how often a load runs for nothing before it is measured: three JVMs compile on the cores they work on.
-const warmRounds = 4
+// steadyRounds is how many rounds in a row must bring no gain of a tenth before a cluster counts as warm. A fixed time would
+// not do: three JVMs compile on the cores that they work on.
+const steadyRounds = 3
 
 // warmTrios measures the clusters warm, each time on new topics.
 func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure func(c *trio, topics []string) (map[string]float64, error)) ([]sample, error) {
@@ -108,10 +111,15 @@ func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure fu
 	if err := b.startTrios(); err != nil {
 		return nil, err
 	}
-	for range warmRounds {
-		for _, c := range b.clusters {
-			if _, err := once(c, -1); err != nil {
+	for _, c := range b.clusters {
+		for best, steady := math.Inf(1), 0; steady < steadyRounds; {
+			values, err := once(c, -1)
+			if err != nil {
 				return nil, err
+			}
+			steady++
+			if cost := cmp.Or(values["cpu"], values["p50"]); cost < 0.9*best {
+				best, steady = cost, 0
 			}
 		}
 	}
