@@ -3,6 +3,7 @@ package group
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -54,5 +55,30 @@ func BenchmarkReplay(b *testing.B) {
 	for i := 0; b.Loop(); i++ {
 		s.Replay(int64(i), -1, recs[i%len(recs)])
 		s.Committed(int64(i + 1))
+	}
+}
+
+// BenchmarkManyGroups is one heartbeat interval of a shard with 50,000 consumer groups: a heartbeat of each, and the clocks.
+func BenchmarkManyGroups(b *testing.B) {
+	const groups = 50_000
+	r := newRig(Config{})
+	r.setTopics([]string{"T:4"})
+	round := func(req kmsg.ConsumerGroupHeartbeatRequest) {
+		for g := range groups {
+			req.Group, req.MemberID = fmt.Sprint("g", g), "m"
+			r.advance(r.now.Add(5 * time.Second / groups))
+			fx := r.s.ConsumerGroupHeartbeat(r.now, 1, RequestContext{}, &req)
+			if err := fx.Replies[0].Response.(*ConsumerHeartbeatReply).Err; err != nil {
+				b.Fatal(err)
+			}
+			for _, rec := range fx.Records {
+				r.s.Replay(r.s.EndOffset(), -1, rec)
+			}
+			r.s.Committed(r.s.EndOffset())
+		}
+	}
+	round(kmsg.ConsumerGroupHeartbeatRequest{RebalanceTimeoutMillis: 60000, SubscribedTopicNames: []string{"T"}, Topics: requestTopics("-")})
+	for b.Loop() {
+		round(kmsg.ConsumerGroupHeartbeatRequest{MemberEpoch: 2, RebalanceTimeoutMillis: -1})
 	}
 }
