@@ -14,8 +14,7 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// The cases of the consumer's epochs that real brokers can be brought to show. E-094 and E-097 to E-099 need answers that
-// only the scripted brokers of the package's own tests give on demand.
+// The cases of the consumer's epochs, on three real brokers of either kind.
 
 func TestConsumerEpochsOnStele(t *testing.T) { consumerEpochs(t, false) }
 func TestConsumerEpochsOnKafka(t *testing.T) { consumerEpochs(t, true) }
@@ -31,11 +30,15 @@ type assigned struct {
 	resets []consumer.ResetEvent // since it was last asked
 }
 
-func (s *stage) assign(topic string, policy consumer.ResetPolicy) *assigned {
+func (s *stage) assign(topic string, policy consumer.ResetPolicy, with ...func(*consumer.Options)) *assigned {
 	a := &assigned{at: consumer.TopicPartition{Topic: topic}}
+	o := consumer.Options{BootstrapServers: strings.Split(s.bootstrap, ","), GroupID: topic, Reset: policy, DisableAutoCommit: true,
+		Logger: slog.New(slog.DiscardHandler), OnReset: func(e consumer.ResetEvent) { a.resets = append(a.resets, e) }}
+	for _, change := range with {
+		change(&o)
+	}
 	var err error
-	a.Consumer, err = consumer.New(consumer.Options{BootstrapServers: strings.Split(s.bootstrap, ","), GroupID: topic, Reset: policy, DisableAutoCommit: true,
-		Logger: slog.New(slog.DiscardHandler), OnReset: func(e consumer.ResetEvent) { a.resets = append(a.resets, e) }})
+	a.Consumer, err = consumer.New(o)
 	s.must(err)
 	s.t.Cleanup(func() { s.must(a.Close(s.patient())) })
 	s.must(a.Assign(a.at))
@@ -107,6 +110,23 @@ var forks = []fork{
 		s.goesOn(a, 50, consumer.CauseTruncated)
 		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 100, consumer.CauseHistoryDiffers)
 	}},
+	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) {
+		r, _ := s.goesOn(a, 1000, "")
+		current, _ := r.LeaderEpoch.Get()
+		s.commit(a.at.Topic, a.at.Topic, 1000, current-1)
+		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 1000, "")
+	}},
+	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) {
+		s.deleteBelow(a.at.Topic, 0, 1000)
+		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 1000, "")
+		s.deleteBelow(a.at.Topic, 0, 1200)
+		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 1200, consumer.CauseBelowLogStart)
+	}},
+	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.Latest, func(s *stage, a *assigned) {
+		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 500, consumer.CauseTruncated)
+		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
+		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 0, consumer.CauseAboveLogEnd)
+	}},
 	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.Earliest, func(s *stage, a *assigned) {
 		r, resets := s.goesOn(a, 90, consumer.CauseTruncated)
 		from, _ := resets[0].From.Get()
@@ -172,6 +192,15 @@ func consumerEpochs(t *testing.T, kafka bool) {
 			s.skew = skew - 2*time.Hour
 			s.write(topic, 0, 1000)
 			s.run(topic, skew, func(s *stage) { test(s, topic) })
+		}
+		for name, test := range throughRelay {
+			s.run(topicOf(name, skew), skew, func(s *stage) {
+				topic := topicOf(name, skew)
+				s.create(topic, 1)
+				s.write(topic, 0, 1000)
+				s.commit(topic, topic, 900, 0)
+				test(s, topic)
+			})
 		}
 	}
 	// All forks share the same kills.
