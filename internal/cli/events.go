@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/spf13/cobra"
 
@@ -187,12 +186,7 @@ func eventLine(e *ledger.Event) string {
 	if details != nil {
 		text += " (" + strings.Join(details, " ") + ")"
 	}
-	return fmt.Sprintf("%s node %d %s %-17s %s", timeText(&e.Time), e.Node, mark, e.Kind, oneLine(text))
-}
-
-// oneLine keeps what clients have named from breaking lines or steering the terminal.
-func oneLine(text string) string {
-	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
+	return oneLine(fmt.Sprintf("%s node %d %s %-17s %s", timeText(&e.Time), e.Node, mark, e.Kind, text))
 }
 
 func timeText(t *time.Time) string {

@@ -62,7 +62,13 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	}
 	all.Wait()
 	for i, b := range cluster.Brokers {
-		events, r.rings[b.NodeID] = append(events, pages[i].Events...), pages[i].Last
+		// A client may have written to the topic, so a broker's own word counts first. What is newer than its ring comes
+		// with the next look, if it is true; if not, its sequence would hide all that follows.
+		last := pages[i].Last
+		events = slices.DeleteFunc(events, func(e *ledger.Event) bool {
+			return errs[i] == nil && e.Incarnation == last.Incarnation && e.Sequence > last.Sequence
+		})
+		events, r.rings[b.NodeID] = append(pages[i].Events, events...), last
 		if errs[i] != nil {
 			errs[i] = failed(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
 			gaps = append(gaps, errs[i].Error())
@@ -86,7 +92,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 // merge puts events in order, drops those that were seen already, and names the group of a fetch that was out of range
 // where its client is known as a member of just one.
 func (r *ledgerReader) merge(events []*ledger.Event) []*ledger.Event {
-	slices.SortFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	slices.SortStableFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	var fresh []*ledger.Event
 	for _, e := range events {
 		if e.Sequence <= r.given[e.Incarnation] {
@@ -159,7 +165,8 @@ func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTo
 				break // an answer may end in the middle of a batch
 			}
 			for rec, err := range b.Records(record.Limits{}) {
-				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil {
+				// Brokers write UTC. Some other zones can be parsed and not printed again.
+				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil && e.Time.Location() == time.UTC {
 					events = append(events, e)
 				}
 			}

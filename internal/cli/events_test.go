@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -162,4 +164,54 @@ func TestEventsAreRefused(t *testing.T) {
 	refused("[", kerr.InvalidRequest)
 	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: ledger.Topic}})
 	refused("{}", kerr.TopicAuthorizationFailed)
+}
+
+// Records that a client has put into the topic hide no event, break no output and do not steer the terminal.
+func TestEventsFromAPoisonedTopic(t *testing.T) {
+	t.Parallel()
+	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
+	addr := n.server.Addr("PLAINTEXT").String()
+	runAt(addr, "", "events")
+	until(t, "the topic", func() bool { return runAt(addr, "", "consume", ledger.Topic, "-e").out != "" })
+	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(broker.AdminClientID), kgo.DefaultProduceTopic(ledger.Topic))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer forger.Close()
+	forged := []*kgo.Record{kgo.StringRecord("null"), kgo.StringRecord("["), kgo.StringRecord(`{"sequence":1,"kind":"\u001b[2J"}`),
+		kgo.StringRecord(`{"sequence":2,"time":"2030-01-01T00:00:00+24:00"}`)}
+	last := n.ledger.Read(time.Now(), ledger.ID{}, 1).Last
+	for sequence := range 500 {
+		forged = append(forged, kgo.StringRecord(fmt.Sprintf(`{"incarnation":%q,"sequence":%d}`, last.Incarnation, sequence)))
+	}
+	if err := forger.ProduceSync(t.Context(), forged...).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+	for _, format := range []string{"table", "json"} {
+		if r := runAt(addr, "", "events", "-n", "0", "-o", format); strings.Contains(r.out, "\x1b") || strings.Contains(r.err, "Marshal") || r.out == "" {
+			t.Errorf("%s: %q, %s", format, r.out, r.err)
+		}
+	}
+	follower := newLedgerReader(forger)
+	follower.evidence(t.Context())
+	runAt(addr, "", "topic", "create", "orders")
+	for _, reader := range []*ledgerReader{follower, newLedgerReader(forger)} {
+		until(t, "the true event", func() bool {
+			events, _ := reader.evidence(t.Context())
+			return slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Topic == "orders" && e.Kind == ledger.Admin })
+		})
+	}
+}
+
+// Any client can name a group, a transaction or itself, and an operator's terminal shows the name.
+func TestNamesDoNotSteerTheTerminal(t *testing.T) {
+	t.Parallel()
+	const name = "a\x1b[2J\nb\tc"
+	var out strings.Builder
+	e, rows := &env{out: &out}, table{}
+	e.say("%s", name)
+	rows.add(name)
+	if err := e.show(nil, rows); err != nil || out.String() != "a [2J b c\na [2J b c\n" {
+		t.Errorf("%q, %v", out.String(), err)
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"text/tabwriter"
+	"unicode"
 )
 
 // table is what a command shows a person: a header and rows of cells.
@@ -16,7 +17,7 @@ type table struct {
 func (t *table) add(cells ...any) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		row[i] = fmt.Sprint(cell)
+		row[i] = oneLine(fmt.Sprint(cell))
 	}
 	t.rows = append(t.rows, row)
 }
@@ -47,8 +48,18 @@ func (e *env) json(value any) error {
 // say writes one line for people; scripts that asked for JSON do not get it.
 func (e *env) say(format string, args ...any) {
 	if e.output != "json" {
+		for i, arg := range args {
+			if text, ok := arg.(string); ok {
+				args[i] = oneLine(text)
+			}
+		}
 		fmt.Fprintf(e.out, format+"\n", args...)
 	}
+}
+
+// oneLine keeps what clients have named from breaking lines or steering the terminal.
+func oneLine(text string) string {
+	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
 }
 
 // joinInts prints a list of ids the way Kafka's tools do: 1,2,3.

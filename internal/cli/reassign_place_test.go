@@ -138,3 +138,12 @@ func FuzzReassignPlan(f *testing.F) {
 		}
 	})
 }
+
+func TestAPlanThatCannotBeUndoneIsRefused(t *testing.T) {
+	t.Parallel()
+	for _, before := range []string{"[1,1]", "[-4]"} {
+		if _, err := parseReassignPlan([]byte(`{"partitions":[{"topic":"t","replicas":[1],"before":` + before + `}]}`)); err == nil {
+			t.Errorf("before %s is accepted", before)
+		}
+	}
+}

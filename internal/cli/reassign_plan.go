@@ -72,18 +72,25 @@ func parseReassignPlan(text []byte) (reassignPlan, error) {
 	}
 	seen := map[topicPartition]bool{}
 	for i, m := range plan.Partitions {
-		distinct := slices.Compact(slices.Sorted(slices.Values(m.Replicas)))
 		switch {
 		case seen[m.id()]:
 			return plan, fmt.Errorf("%s is listed twice", m)
-		case len(distinct) == 0 || len(distinct) < len(m.Replicas) || distinct[0] < 0:
+		case !isAssignment(m.Replicas):
 			return plan, fmt.Errorf("%s: replicas must be one or more different broker ids", m)
+		case len(m.Before) > 0 && !isAssignment(m.Before):
+			return plan, fmt.Errorf("%s: before must be different broker ids, or the move cannot be undone", m)
 		case slices.ContainsFunc(m.LogDirs, func(dir string) bool { return dir != "any" }):
 			return plan, fmt.Errorf(`%s: log_dirs other than "any" need kafka-reassign-partitions.sh`, m)
 		}
 		seen[m.id()], plan.Partitions[i].LogDirs = true, nil
 	}
 	return plan, nil
+}
+
+// isAssignment says whether ids are one or more different broker ids.
+func isAssignment(ids []int32) bool {
+	distinct := slices.Compact(slices.Sorted(slices.Values(ids)))
+	return len(ids) > 0 && len(distinct) == len(ids) && distinct[0] >= 0
 }
 
 func readReassignPlan(path string) (reassignPlan, error) {

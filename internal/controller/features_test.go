@@ -150,7 +150,7 @@ func TestTurningELROffStrandsNoPartition(t *testing.T) {
 	k.fence(1)
 	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureELR, 0, 2}))
 	k.unfence(1)
-	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 {
+	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 || len(led.ISR) != 1 || led.ISR[0] != 3 {
 		t.Errorf("%+v, %+v", lost, led)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // The table of reassignments: the state after the request, and the in-sync set at which each one ends;
@@ -85,5 +87,25 @@ func TestM052_reassignments(t *testing.T) {
 	}
 	if err := errors.Join(move(k, 3, 4, 5), move(k, 1, 4)); err != nil || state(k) != "[1 4 2 3 5] adding [4] removing [2 3 5] isr [1 2 3]" {
 		t.Error(err, state(k))
+	}
+}
+
+// The move of a partition without a leader can be cancelled only if a replica of before is eligible: otherwise the only
+// complete copy would be deleted.
+func TestCancelKeepsAnEligibleReplica(t *testing.T) {
+	t.Parallel()
+	for eligible, refused := range map[int32]bool{1: false, 2: true} {
+		k := newCluster(t)
+		k.start(1, 2, 3)
+		moving := metadata.NewPartitionChange(k.topic("t", []int32{1, 2, 3}).ID, 0)
+		k.fence(eligible)
+		moving.Leader, moving.ISR = metadata.NoLeader, []int32{}
+		moving.AddingReplicas, moving.EligibleLeaderReplicas = []int32{2, 3}, []int32{eligible}
+		k.replay([]metadata.Record{moving})
+		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+		req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{}}}}
+		if err := k.must(k.c.AlterPartitionAssignments(k.at(), req)).Reply.(AlterReassignmentsReply).Partitions[0].Err; (err != nil) != refused {
+			t.Errorf("%d is eligible: %v, %+v", eligible, err, k.partition("t", 0))
+		}
 	}
 }

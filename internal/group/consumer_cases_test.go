@@ -141,3 +141,7 @@ func TestB149_retention_in_a_transaction(t *testing.T) {
 	// An offset that an open transaction commits outlives the retention, and stands with the commit.
 	converse(t, "retention_in_a_transaction")
 }
+
+func TestUpgradeWithRivalClaims(t *testing.T) {
+	converse(t, "upgrade_with_rival_claims")
+}

@@ -53,6 +53,7 @@ func TestNotes(t *testing.T) {
 	tells(commit(10, 0))
 	tells(commit(20, -1), "epochless-commit")
 	tells(commit(30, -1))
+	tells(commit(30, -1)) // an idle consumer has not moved back
 	tells(after(time.Hour))
 	tells(commit(5, -1), "cost 25 records", "epochless-commit")
 }

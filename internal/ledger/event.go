@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// Topic is the internal topic in which brokers retain their events, one JSON object a record. No event is about it.
+// Topic is the internal topic in which brokers retain their events, one JSON object a record. The only events
+// about it are what clients do to it: any other could come from writing events.
 const Topic = "__stele_events"
 
 // TopicDeleted is the message of the event that ends a topic's history, and the cause of what follows from it.
@@ -103,9 +104,9 @@ func (c Cost) String() string {
 }
 
 // Client names a client as an actor. A Fetch does not say which group it is for, so this text is all that ties it to a
-// member. host may have Java's leading slash.
+// member. host may have Java's leading slash. A long id is cut so that the host fits into an event.
 func Client(id, host string) string {
-	return fmt.Sprintf("client %s at %s", clip(id), strings.TrimPrefix(host, "/"))
+	return fmt.Sprintf("client %s at %s", clipTo(id, maxText-64), strings.TrimPrefix(host, "/"))
 }
 
 type kindKey struct{}
@@ -160,10 +161,12 @@ func eventOf(kind Kind, line slog.Record) Event {
 // maxText bounds each text of an event, in bytes: clients choose many of them.
 const maxText = 320
 
-// clip bounds a text, and copies it so that it keeps no request alive.
-func clip(text string) string {
-	if len(text) > maxText {
-		return strings.ToValidUTF8(text[:maxText], "") + "..."
+func clip(text string) string { return clipTo(text, maxText) }
+
+// clipTo bounds a text, and copies it so that it keeps no request alive.
+func clipTo(text string, size int) string {
+	if len(text) > size {
+		return strings.ToValidUTF8(text[:size], "") + "..."
 	}
 	return strings.Clone(text)
 }

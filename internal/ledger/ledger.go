@@ -58,7 +58,7 @@ func New(node int32, incarnation string) *Ledger {
 
 // record counts an event and keeps it, or coalesces it with others: then it reports true.
 func (l *Ledger) record(e Event) (coalesced bool) {
-	if e.Topic == Topic {
+	if e.Topic == Topic && e.Kind != Admin && e.Kind != ConfigChange {
 		return false
 	}
 	l.mu.Lock()

@@ -97,3 +97,49 @@ func BenchmarkTell(b *testing.B) {
 		LogStart.Tell(logger, slog.LevelInfo, "log start moved", "topic", "t", "partition", 0, "from", 1000, "to", 2000, "cause", "retention.ms", "cost", Cost{Records: 1000})
 	}
 }
+
+// A warning in a storm is still a line of the log, and makes the sum a warning.
+func TestAStormHidesNoWarning(t *testing.T) {
+	l, logger, lines := newLogged()
+	for range perWindow {
+		Truncation.Tell(logger, slog.LevelInfo, "routine")
+	}
+	Truncation.Tell(logger, slog.LevelWarn, "loss")
+	Truncation.Tell(logger, slog.LevelInfo, "routine")
+	sum := l.Read(time.Now().Add(window), ID{}, ringSize).Events[perWindow]
+	if logged := strings.Contains(lines.String(), "loss"); !logged || !sum.Warning {
+		t.Errorf("logged: %t, the sum: %+v", logged, sum)
+	}
+}
+
+// A window forgets its repeats when it ends, which it also does when the clock is set back.
+func TestRepeatsEndWithTheirWindow(t *testing.T) {
+	for _, step := range []time.Duration{window, -time.Hour} {
+		l, now := New(1, "one"), time.Now()
+		l.record(Event{Time: now, Kind: OutOfRange})
+		if l.record(Event{Time: now.Add(step), Kind: OutOfRange}) {
+			t.Errorf("still a repeat after %v", step)
+		}
+	}
+}
+
+// A client cannot push its address out of an event with a long id.
+func TestALongClientIDKeepsItsHost(t *testing.T) {
+	l, logger, _ := newLogged()
+	const host = "2001:1db8:1111:2222:3333:4444:5555:6666"
+	actor := Client(strings.Repeat("c", 1<<15), host)
+	Admin.Tell(logger, slog.LevelInfo, TopicDeleted, "actor", actor)
+	if got := l.Read(time.Now(), ID{}, 1).Events[0].Actor; got != actor || !strings.HasSuffix(got, host) {
+		t.Error(got)
+	}
+}
+
+// Whoever deletes the ledger's topic or shortens its retention leaves a trace.
+func TestChangesToTheTopicAreEvents(t *testing.T) {
+	l, logger, _ := newLogged()
+	Admin.Tell(logger, slog.LevelInfo, TopicDeleted, "topic", Topic)
+	ConfigChange.Tell(logger, slog.LevelInfo, "setting changed", "topic", Topic)
+	if events := l.Read(time.Now(), ID{}, 10).Events; len(events) != 2 {
+		t.Error(events)
+	}
+}

@@ -572,3 +572,23 @@ func TestRaisedMinISRCountsBeforeTheShrinkBehindIt(t *testing.T) {
 		t.Errorf("%+v", pos)
 	}
 }
+
+// Another broker is elected and then min.insync.replicas falls, in one delta: the old leader does not commit under the
+// new minimum what only it has.
+func TestLoweredMinISRCountsAfterTheElectionBeforeIt(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.configs["t"] = TopicConfig{MinISR: 2}
+	n.create("t", 1, 1, 2)
+	shrink, election := metadata.NewPartitionChange(topicID("t"), 0), metadata.NewPartitionChange(topicID("t"), 0)
+	shrink.ISR, election.ISR, election.Leader = []int32{1}, []int32{2}, 2
+	n.replay(shrink)
+	if r := n.produceAcks("t", 1, stamped(3, 0)); r.Err != nil {
+		t.Fatal(r.Err)
+	}
+	n.configs["t"] = TopicConfig{MinISR: 1}
+	n.replay(election, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("1")})
+	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
+		t.Errorf("%+v", pos)
+	}
+}

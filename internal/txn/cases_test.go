@@ -593,3 +593,15 @@ func TestT042_levels(t *testing.T) {
 	r.want("another", r.init("tx", -1, -1), "51")
 	r.want("markers", r.out(), "abort (4000,2) v0 p0")
 }
+
+// An id whose expiry is not committed yet may come back, so it is not given out anew.
+func TestInitWaitsForAnExpiryUnderWay(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 2)
+	r.init("id", -1, -1)
+	r.held = true
+	r.apply(Effects{Records: []*Record{{ID: "id"}}})
+	if fx := r.s.InitProducerID(r.now, 9, InitRequest{ID: "id", TimeoutMs: 1000, ProducerID: -1, ProducerEpoch: -1}); len(fx.Records) > 0 {
+		t.Error("written:", describe(fx.Records[0]))
+	}
+}
