@@ -596,6 +596,11 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 		}
 		killed := fs.CrashClone(vfs.LoseUnsynced, 1)
 		closeHost(t, h)
+		// One of several voters could not commit the change again by itself: it has to remember.
+		store := h.core.node.store
+		if kept, err := readState(killed, store.dir); err != nil || kept.commit < store.changed {
+			t.Errorf("after a loss of power index %d is known as committed, the voters changed at %d: %v", kept.commit, store.changed, err)
+		}
 		for _, disk := range []*vfs.Mem{fs, killed} {
 			begin := time.Now()
 			h := startHost(t, disk, Config{})

@@ -149,6 +149,9 @@ func (n *node) drainAll(f follower) error {
 		if err := n.store.save(rd.HardState, rd.Entries); err != nil {
 			return err
 		}
+		if err := n.store.saveMembershipCommit(rd.CommittedEntries); err != nil {
+			return err
+		}
 		if rd.HardState != nil && !raft.IsEmptyHardState(rd.HardState) {
 			n.term, n.vote = rd.HardState.GetTerm(), rd.HardState.GetVote()
 		}

@@ -44,7 +44,9 @@ type storage struct {
 	logger *slog.Logger
 
 	state state // as it is on disk, but for commit, which may be ahead of it
-	runs  runs
+	// durableCommit is a commit index that is known to be on disk.
+	durableCommit uint64
+	runs          runs
 	// lastTimestamp is that of the last batch, which an empty entry takes over.
 	lastTimestamp int64
 	// highWatermark is what the log was told last.
@@ -106,7 +108,7 @@ func openStorage(o storageOptions) (*storage, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &storage{fs: o.fs, dir: o.dir, log: l, logger: o.logger, state: st}
+	s := &storage{fs: o.fs, dir: o.dir, log: l, logger: o.logger, state: st, durableCommit: st.commit}
 	if err := s.load(); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
@@ -395,6 +397,19 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	}
 	if hard != nil && !raft.IsEmptyHardState(hard) {
 		s.state.commit = max(s.state.commit, min(hard.GetCommit(), s.runs.lastIndex()))
+	}
+	return nil
+}
+
+// saveMembershipCommit writes down how far is committed if a change of the voters is among the committed entries. Any
+// other commit is learned again from the next leader; a voter that forgot this one would count votes among the old
+// voters and refuse the new, so that there may be no next leader.
+func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
+	for _, e := range committed {
+		if e.GetType() != pb.EntryNormal && e.GetIndex() > s.durableCommit {
+			s.durableCommit = s.state.commit
+			return s.writeState(&s.state)
+		}
 	}
 	return nil
 }
