@@ -129,12 +129,16 @@ func (c *Consumer) fetchable(node int32, now time.Time) map[TopicPartition]fetch
 	tags := map[TopicPartition]fetchTag{}
 	for _, tp := range c.turn {
 		p := c.parts[tp]
-		if p.paused || p.held || p.bytes >= int64(c.o.MaxPartitionFetchBytes) {
+		tag, ok := p.m.fetchable(now)
+		if p.paused || p.held || !ok || tag.node != node {
 			continue
 		}
-		if tag, ok := p.m.fetchable(now); ok && tag.node == node {
-			tags[tp] = tag
+		if p.bytes >= int64(c.o.MaxPartitionFetchBytes) {
+			// The program is behind. A fetch for the other partitions alone may wait at the broker for FetchMaxWait,
+			// long after this one has run dry.
+			return nil
 		}
+		tags[tp] = tag
 	}
 	return tags
 }

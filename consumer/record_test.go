@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stelelog/stele/internal/record"
 )
@@ -231,4 +232,33 @@ func TestWhatNobodyIsShownIsPassed(t *testing.T) {
 			t.Errorf("%s: %s up to %d, %v; want %s up to %d", name, got, next, err, c.want, end)
 		}
 	}
+}
+
+func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
+	// While one partition's buffer is full no fetch goes out for an idle one alone: it would wait at the broker.
+	// Pausing the full one lets the other be fetched.
+	t.Parallel()
+	s := script(t, 1)
+	s.set(func() {
+		s.logs[0].elect(1, 5, []reign{{5, 0}}, 300)
+		s.logs = append(s.logs, &scriptedLog{lso: -1, replica: -1})
+		s.logs[1].elect(1, 5, []reign{{5, 0}}, 0)
+	})
+	r := s.read(func(o *Options) { reset(o, Earliest); o.MaxPartitionFetchBytes = 1 })
+	idle := TopicPartition{tp0.Topic, 1}
+	if err := r.Assign(tp0, idle); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := r.Position(t.Context(), idle); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "a full buffer, and nothing to fetch", func() bool {
+		r.Consumer.mu.Lock()
+		defer r.Consumer.mu.Unlock()
+		_, ready := r.parts[idle].m.fetchable(time.Now())
+		return ready && r.parts[tp0].bytes > 0 && len(r.fetchable(1, time.Now())) == 0
+	})
+	r.Pause(tp0)
+	s.set(func() { s.logs[1].elect(1, 5, []reign{{5, 0}}, 10) })
+	r.upTo(10)
 }
