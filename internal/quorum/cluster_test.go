@@ -598,7 +598,7 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 		closeHost(t, h)
 		// One of several voters could not commit the change again by itself: it has to remember.
 		store := h.core.node.store
-		if kept, err := readState(killed, store.dir); err != nil || kept.commit < store.changed {
+		if kept, err := readState(killed, store.dir, h.core.o.Identity); err != nil || kept.commit < store.changed {
 			t.Errorf("after a loss of power index %d is known as committed, the voters changed at %d: %v", kept.commit, store.changed, err)
 		}
 		for _, disk := range []*vfs.Mem{fs, killed} {
@@ -611,6 +611,28 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 				t.Errorf("config %q, members %v", got, h.core.node.membership)
 			}
 			closeHost(t, h)
+		}
+	})
+}
+
+// A voter that missed a change of the voters hears a leader or candidate that it does not know, if that one knows it; a
+// stranger's vote, or another cluster, it does not.
+func TestVoterHearsALeaderThatWasAddedMeanwhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := vfs.NewMem()
+		formatHost(t, fs)
+		h := startHost(t, fs, Config{})
+		defer closeHost(t, h)
+		ours, self := h.core.o.Identity.ClusterID, h.core.node.id
+		for _, c := range []struct {
+			cluster string
+			kind    pb.MessageType
+			to      uint64
+			heard   bool
+		}{{ours, pb.MsgApp, self, true}, {ours, pb.MsgPreVote, self, true}, {ours, pb.MsgVoteResp, self, false}, {ours, pb.MsgApp, self + 1, false}, {"other", pb.MsgApp, self, false}} {
+			if err := h.Admit(Identity{ClusterID: c.cluster, NodeID: 9}, &pb.Message{Type: c.kind.Enum(), To: &c.to}); (err == nil) != c.heard {
+				t.Errorf("%+v: %v", c, err)
+			}
 		}
 	})
 }

@@ -39,8 +39,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 				part.LeaderID, part.LeaderEpoch, part.HighWatermark = status.LeaderID, status.LeaderEpoch, status.HighWatermark
 				part.CurrentVoters = describeVoters(status, places)
 				part.Observers = slices.DeleteFunc(h.core.observers.list(), func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
-					v, ok := status.voter(o.ReplicaID)
-					return ok && v.VoterDirectoryID == o.ReplicaDirectoryID // it has become a voter since
+					return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID}) // it has become a voter since
 				})
 				part.ErrorMessage = message(req.Version, nil)
 			}

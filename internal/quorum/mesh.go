@@ -291,7 +291,15 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	case len(req.Messages) == 0:
 		return nil // it asks who is here
 	}
-	if err := host.Admit(from); err != nil {
+	messages := make([]*pb.Message, 0, len(req.Messages))
+	for _, b := range req.Messages {
+		message := new(pb.Message)
+		if err := proto.Unmarshal(b, message); err != nil {
+			return fmt.Errorf("%w: %w", ErrInvalidRequest, err)
+		}
+		messages = append(messages, message)
+	}
+	if err := host.Admit(from, messages...); err != nil {
 		m.o.Logger.Warn("controller refused", "cause", err)
 		return err
 	}
@@ -300,19 +308,13 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 			return err
 		}
 	}
-	messages := make([]*pb.Message, 0, len(req.Messages))
-	for _, b := range req.Messages {
-		message := new(pb.Message)
-		if err := proto.Unmarshal(b, message); err != nil {
-			return fmt.Errorf("%w: %w", ErrInvalidRequest, err)
-		}
+	for _, message := range messages {
 		if message.GetType() == pb.MsgSnap {
 			if err := m.fetchSnapshot(ctx, from, Statement{Self: req.Self}, message); err != nil {
 				m.o.Logger.Warn("snapshot of the metadata log not taken over", "from", from.NodeID, "cause", err)
 				return err
 			}
 		}
-		messages = append(messages, message)
 	}
 	return host.Receive(ctx, from, messages)
 }

@@ -21,15 +21,21 @@ type Transport interface {
 	Send(to Voter, messages []*pb.Message)
 }
 
-// Admit says whether a peer that showed this identity is a voter of this quorum: nil, or a *ForeignVoterError. One that
+// Admit says whether a peer that showed this identity is heard with these messages: nil, or a *ForeignVoterError. One that
 // does not know any voter yet, because it is to become one, takes any of its cluster at its word: what it hears brings it
 // the membership, and it has no vote before. It may be called concurrently.
-func (h *Host) Admit(peer Identity) error { return h.core.Admit(peer) }
+func (h *Host) Admit(peer Identity, messages ...*pb.Message) error {
+	return h.core.Admit(peer, messages...)
+}
 
 // Admit is Host.Admit.
-func (c *Core) Admit(peer Identity) error {
+func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	voters := c.board.get().Voters
-	if len(voters) == 0 && peer.ClusterID == c.o.Identity.ClusterID {
+	// A leader or candidate that addresses this voter by its directory is of this quorum, and may have been added while
+	// this one was away: only from such a peer can it learn so. Whose votes count is still decided by the voters known
+	// here, and an emptied disk neither leads nor stands for election.
+	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool { return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType()) })
+	if (len(voters) == 0 || leadsOrStands) && peer.ClusterID == c.o.Identity.ClusterID {
 		return nil
 	}
 	return admit(c.o.Identity.ClusterID, voters, peer)
@@ -39,7 +45,7 @@ func (c *Core) Admit(peer Identity) error {
 // dropped. It waits while the host is busy, no longer than ctx, and returns when it has taken them; it may be called
 // concurrently.
 func (h *Host) Receive(ctx context.Context, peer Identity, messages []*pb.Message) error {
-	if err := h.Admit(peer); err != nil {
+	if err := h.Admit(peer, messages...); err != nil {
 		return err
 	}
 	return h.postWithin(ctx, func() error { return h.core.Receive(peer, messages) })
@@ -137,12 +143,12 @@ func (c *Core) send(messages []*pb.Message) {
 	}
 }
 
-// maxMet bounds those whom a controller that knows no voters yet has met.
+// maxMet bounds the peers that are remembered beside the voters.
 const maxMet = 64
 
-// meet notes where a peer is that speaks to this controller before it knows the voters: it has to be answered.
+// meet notes where a peer is that speaks to this controller and is no voter as far as it knows: it has to be answered.
 func (h *Host) meet(ctx context.Context, v Voter) error {
-	if len(h.Status().Voters) > 0 {
+	if h.Status().votes(v) {
 		return nil
 	}
 	return h.postWithin(ctx, func() error {
@@ -153,10 +159,17 @@ func (h *Host) meet(ctx context.Context, v Voter) error {
 
 // Meet says where a peer is that speaks to this controller, which has to answer it also before it knows the voters.
 func (c *Core) Meet(v Voter) {
-	if len(c.board.get().Voters) > 0 {
+	if c.board.get().votes(v) {
 		return
 	}
-	if _, known := c.met[raftIDOf(v)]; known || len(c.met) < maxMet {
-		c.met[raftIDOf(v)] = v
+	if _, known := c.met[raftIDOf(v)]; !known && len(c.met) >= maxMet {
+		clear(c.met) // whoever still speaks is met again
 	}
+	c.met[raftIDOf(v)] = v
+}
+
+// votes says whether that node is a voter with that directory.
+func (s *Status) votes(v Voter) bool {
+	known, ok := s.voter(v.VoterID)
+	return ok && known.VoterDirectoryID == v.VoterDirectoryID
 }

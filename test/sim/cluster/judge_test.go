@@ -41,7 +41,8 @@ type mirror struct {
 	l       *life
 	p       *replica.Partition
 	start   int64 // the log start seen last
-	startIn int32 // the leader epoch in which it was seen
+	startIn int32 // a leader epoch in or after which it was set
+	seenIn  int32 // the leader epoch of its role at the last look
 	entries []entry
 	role    int32 // the leader epoch in which it was judged as a leader last
 }
@@ -155,7 +156,8 @@ func (j *judge) look(whole bool) error {
 func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole bool) (*mirror, replica.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
-	if m == nil || m.p != one {
+	seenBefore := m != nil && m.p == one
+	if !seenBefore {
 		m = &mirror{l: l, p: one, role: -1}
 		j.mirrors[key] = m
 	}
@@ -184,8 +186,11 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 		j.truncations++
 	}
 	// An empty log may take the whole of a batch that begins below it, and one that was cut may begin again anywhere.
-	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible && !p.uncleanBetween(m.startIn-2, p.leaderEpoch)
-	m.startIn = p.leaderEpoch
+	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible && !p.uncleanBetween(m.startIn, p.leaderEpoch)
+	if pos.LogStart != start && seenBefore { // by the replica's own word: it may be many epochs behind the controllers
+		m.startIn = m.seenIn
+	}
+	m.seenIn = one.Role().LeaderEpoch
 	if pos.LogStart < start && (len(m.entries) > 0 || empty) {
 		return nil, pos, fmt.Errorf("the log start has moved back from %d to %d, and nothing was cut", start, pos.LogStart)
 	}

@@ -234,7 +234,8 @@ func TestM060_ControlSim(t *testing.T) {
 	for seed := first; seed < first+runs; seed++ {
 		w := run(t, seed, troubleFor)
 		if w.err != nil {
-			t.Fatalf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed, w.err, w.report(), totals(w.counts), seed)
+			t.Errorf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed, w.err, w.report(), totals(w.counts), seed)
+			continue
 		}
 		for name, n := range w.counts {
 			sum[name] += n

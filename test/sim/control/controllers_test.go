@@ -558,14 +558,14 @@ func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done 
 	if !s.up {
 		return
 	}
-	if s.core == nil || s.core.Admit(from) != nil {
-		s.w.counts["messages refused"]++
-		done(false)
-		return
-	}
 	m := new(pb.Message)
 	if err := proto.Unmarshal(raw, m); err != nil {
 		s.w.fail("message: %v", err)
+		return
+	}
+	if s.core == nil || s.core.Admit(from, m) != nil {
+		s.w.counts["messages refused"]++
+		done(false)
 		return
 	}
 	receive := func() {
