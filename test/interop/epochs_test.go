@@ -79,8 +79,11 @@ func (h historian) write(ctx context.Context, second *reference.Node) error {
 		}
 		var records []*kgo.Record
 		for range 5 * random.IntN(4) {
-			records = append(records, &kgo.Record{Partition: random.Int32N(2), Value: make([]byte, 100),
-				Timestamp: time.UnixMilli(historyBegins + int64(10*reign+random.Int32N(30)))})
+			partition, ms := random.Int32N(2), random.Int32N(30)
+			if partition == 1 { // in order: see the wait below
+				ms = int32(len(records) / 2)
+			}
+			records = append(records, &kgo.Record{Partition: partition, Value: make([]byte, 100), Timestamp: time.UnixMilli(historyBegins + int64(10*reign+ms))})
 		}
 		if err := h.client.ProduceSync(ctx, records...).FirstErr(); err != nil {
 			return err
@@ -93,6 +96,15 @@ func (h historian) write(ctx context.Context, second *reference.Node) error {
 		return errors.Join(err, deleted.Error())
 	})
 	if err := errors.Join(err, h.elect(ctx, 1), second.Stop()); err != nil {
+		return err
+	}
+	// Kafka searches only the first segment that has a time late enough, and finds nothing if those records are below the
+	// log start (docs/differences.md). That ends when its retention has removed such segments.
+	err = eventually(ctx, func() error {
+		first, err := h.admin.ListOffsetsAfterMilli(ctx, 1, historyTopic)
+		return errors.Join(err, unless(first[historyTopic][1].Offset == 77, first))
+	})
+	if err != nil {
 		return err
 	}
 	resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: 2}).RequestWith(ctx, h.client.SeedBrokers()[0])
@@ -171,7 +183,8 @@ func TestEpochHistoryIsKafkas(t *testing.T) {
 	} {
 		t.Cleanup(n.Kill)
 		starting.Go(func() error {
-			if err := n.Format(ctx, sameClusterID, append(own, "replica.fetch.backoff.ms=20", "replica.fetch.wait.max.ms=50")...); err != nil {
+			if err := n.Format(ctx, sameClusterID, append(own, "replica.fetch.backoff.ms=20", "replica.fetch.wait.max.ms=50",
+				"log.initial.task.delay.ms=1000", "log.retention.check.interval.ms=500")...); err != nil {
 				return err
 			}
 			return n.Start(ctx)

@@ -103,7 +103,7 @@ func (h *host) start() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.down = false
-	if h.life != nil {
+	if h.life != nil || h.w.over.Load() {
 		return
 	}
 	h.w.net.powerOn(h.id)

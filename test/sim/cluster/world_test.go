@@ -31,6 +31,7 @@ type world struct {
 	coverage    *coverage
 	quiet       chan struct{} // closed when faults are over: whatever waits to heal does so at once
 	running     sync.WaitGroup
+	over        atomic.Bool // no process is started any more
 	load        context.Context
 	endLoad     context.CancelFunc
 
@@ -585,6 +586,7 @@ func (w *world) end() {
 		close(w.quiet)
 	}
 	time.Sleep(time.Second)
+	w.over.Store(true)
 	for _, h := range w.hosts {
 		h.mu.Lock()
 		l := h.life
