@@ -79,6 +79,7 @@ type server struct {
 	downloads map[int32]*quorum.Download
 	inbox     []func() error
 	asked     []*quorum.Request
+	writing   func() // a snapshot that is yet to be written
 	running   bool
 	busyUntil time.Duration
 	again     bool          // a run is due at busyUntil
@@ -331,10 +332,12 @@ func (s *server) open() error {
 
 // beside writes a snapshot later, and reports it later still.
 func (s *server) beside(life int, work func()) {
+	s.writing = work
 	s.w.after(s.w.between(0, 30*time.Millisecond), func() {
 		if !s.alive(life) {
 			return
 		}
+		s.writing = nil
 		work()
 		if s.dying {
 			s.failed(errPower)
@@ -444,10 +447,7 @@ func (s *server) failed(err error) {
 	case s.failing:
 		s.w.note("controller %d: its disk fails", s.id)
 		if s.core != nil {
-			s.running = true
-			s.core.Abandon()
-			_ = s.core.Close(err)
-			s.running = false
+			_ = s.close(err)
 		}
 		s.end(pick(s.w.loop, []vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced, vfs.LoseSome}))
 	default:
@@ -472,18 +472,27 @@ func (s *server) stop() {
 	}
 	s.w.count("controller stops")
 	s.w.note("controller %d stops", s.id)
-	s.running = true
-	s.core.Abandon()
-	err := s.core.Close(nil)
-	s.running = false
+	err := s.close(nil)
 	if err != nil && !s.dying && !s.failing {
 		s.w.fail("controller %d does not stop: %v", s.id, err)
 	}
 	s.end(vfs.LoseNothing)
 }
 
+// close closes the core, which waits for a snapshot that is being written: on one loop that has to be written first.
+func (s *server) close(cause error) error {
+	s.running = true
+	defer func() { s.running = false }()
+	if s.writing != nil {
+		s.writing()
+	}
+	s.core.Abandon()
+	return s.core.Close(cause)
+}
+
 func (s *server) end(loss vfs.Loss) {
 	life, voter := s.life, s.voter()
+	s.writing = nil
 	s.up, s.core, s.formation, s.inbox, s.asked = false, nil, nil, nil, nil
 	if loss != vfs.LoseNothing {
 		s.mem = s.mem.CrashClone(loss, s.w.rng.Uint64())
