@@ -227,8 +227,24 @@ func (w *world) change(s *server, do func(c *quorum.Core, done func(error))) {
 	})
 }
 
+// lastOfTheListed says whether all others in controller.quorum.voters have empty disks. If this one had too they could not
+// tell that from their first start, wherever the quorum has moved: the setting has to follow it (docs/operating.md), and
+// this operator never changes it.
+func (s *server) lastOfTheListed() bool {
+	for _, id := range s.w.static {
+		other := s.w.servers[id]
+		if forming, _ := quorum.Forming(other.mem, metaDir); other != s && !other.emptied && !forming {
+			return false
+		}
+	}
+	return s.static
+}
+
 // wipe empties the machine's disk.
 func (s *server) wipe() {
+	if s.lastOfTheListed() {
+		return
+	}
 	s.w.count("wiped disks")
 	s.w.note("controller %d loses its disk", s.id)
 	if s.up {
