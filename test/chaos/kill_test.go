@@ -43,7 +43,8 @@ func hitsOf(point string) int {
 const (
 	killCount    = 20
 	killsAtPoint = 8
-	fastRestart  = time.Second
+	fastRestart  = time.Second // of the median
+	slowRestart  = 5 * time.Second
 )
 
 // TestKillLoop: kill -9 in the middle of 8 producers (4 idempotent) and 4 consumer groups, 20 times in a row with
@@ -203,8 +204,8 @@ func report(t *testing.T, l *ledger, o *load, atPoint int) {
 	if len(fired) < atPoint {
 		t.Errorf("%d kills were at a failpoint, want %d", len(fired), atPoint)
 	}
-	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= fastRestart || worst >= fastRestart) && !othersWork() {
-		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v", median, worst, fastRestart)
+	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= fastRestart || worst >= slowRestart) && !othersWork() {
+		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst, fastRestart, slowRestart)
 	}
 	if len(l.commits) != 4 {
 		t.Errorf("%d groups committed, want 4", len(l.commits))

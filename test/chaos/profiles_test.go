@@ -148,6 +148,12 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 		fetches.EachError(func(topic string, partition int32, err error) {
 			wrong = append(wrong, fmt.Sprintf("%s-%d: reading back: %v", topic, partition, err))
 		})
+		// The cleaner may take out a value that is yet to be read, for one that was written after the reading began.
+		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
+			if tp := (topicPartition{p.Topic, p.Partition}); left[tp] > 0 {
+				left[tp] = max(left[tp], p.HighWatermark)
+			}
+		})
 		fetches.EachRecord(func(r *kgo.Record) {
 			tp, key := topicPartition{r.Topic, r.Partition}, string(r.Key)
 			at := fmt.Sprintf("%s-%d offset %d", r.Topic, r.Partition, r.Offset)

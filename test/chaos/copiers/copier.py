@@ -1,5 +1,6 @@
 """Copier.java on librdkafka: copier.py BOOTSTRAP FROM TO TRANSACTIONAL_ID classic|consumer"""
 
+import faulthandler
 import os
 import sys
 import time
@@ -37,6 +38,9 @@ def fill():
 
 
 def copy():
+    # librdkafka was seen to stay in send_offsets_to_transaction for minutes, beyond its timeout, after the group's
+    # coordinator had moved. Such a process ends, as on any error, and is started again.
+    faulthandler.dump_traceback_later(45, exit=True)
     member = consumer.consumer_group_metadata()
     producer.begin_transaction()
     for message in batch:
@@ -45,6 +49,7 @@ def copy():
     producer.send_offsets_to_transaction(list(ends.values()), member, 20)
     time.sleep(0.2)  # so that most kills meet an open transaction
     producer.commit_transaction(20)
+    faulthandler.cancel_dump_traceback_later()
 
 
 try:

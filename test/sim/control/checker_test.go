@@ -3,6 +3,7 @@ package control
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 
@@ -65,7 +66,10 @@ func (k *checker) after(s *server) {
 		if s.term != st.LeaderEpoch {
 			k.w.count("elections")
 			k.w.note("controller %d leads in epoch %d", s.id, st.LeaderEpoch)
-			k.complete(s)
+			// Votes may arrive after a later epoch has a leader, whose commits this one cannot have; it commits nothing.
+			if st.LeaderEpoch == slices.Max(slices.Collect(maps.Keys(k.leaders))) {
+				k.complete(s)
+			}
 		}
 		s.term = st.LeaderEpoch
 	}
