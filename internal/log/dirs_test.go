@@ -664,3 +664,27 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 		t.Errorf("log 5 is in %s", dir)
 	}
 }
+
+// Compaction has taken the last batch of a segment and nothing before it: the snapshot behind it, which knows that
+// batch, is right.
+func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
+	t.Parallel()
+	size := len(idempotent(1, 0, 0, 2, false))
+	x := newTester(t, Config{SegmentBytes: int32(2 * size)}).open()
+	for i := range int32(3) {
+		if _, err := x.try(idempotent(1, 0, i*2, 2, false), 0, AppendOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.close()
+	both, err := vfs.ReadFile(x.fs, x.dir+"/"+logName(0))
+	if err != nil || len(both) != 2*size {
+		t.Fatal(len(both), err)
+	}
+	x.put(logName(0), both[:size])
+	x.put(timeName(0), nil)
+	x.put(indexName(0), nil)
+	if p, err := Verify(x.fs, x.dir); err != nil || len(p) > 0 {
+		t.Errorf("%v %v", p, err)
+	}
+}

@@ -143,6 +143,7 @@ func (v *verifier) segment(base int64) error {
 	if base < v.nextOffset {
 		v.found(name, base, "segment begins below the end %d of the one before", v.nextOffset)
 	}
+	v.gaps = v.gaps || v.batches > 0 && base > v.nextOffset
 	v.nextOffset = max(v.nextOffset, base)
 	size := int64(0)
 	err := ScanSegment(v.fs, filepath.Join(v.dir, name), func(pos int64, b record.Batch) error {
