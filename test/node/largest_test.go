@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"os"
 	"sync"
 	"testing"
@@ -33,11 +34,13 @@ func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
 	}
 	lasts(writer)
 	var asking sync.WaitGroup
+	writing, done := context.WithCancel(t.Context())
+	defer done()
 	for range 16 {
 		c := n.dial(t)
 		lasts(c)
 		asking.Go(func() {
-			for best := int64(0); time.Now().Before(until); {
+			for best := int64(0); writing.Err() == nil; {
 				p := c.offset(11, tp, 0, -3, -1)
 				if p.ErrorCode != 0 || p.Timestamp < best {
 					t.Errorf("the largest timestamp fell from %d to %d, error %d", best, p.Timestamp, p.ErrorCode)
@@ -48,7 +51,7 @@ func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
 		})
 	}
 	written := int64(1)
-	for ; time.Now().Before(until); written++ {
+	for ; time.Now().Before(until) || written < 30; written++ { // three segments, however slow the machine
 		ts := first + written
 		if written%2 == 1 {
 			ts -= 250
@@ -57,8 +60,9 @@ func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
 			t.Fatalf("batch at %d, want %d", base, written)
 		}
 	}
+	done()
 	asking.Wait()
-	if end := writer.end(tp); end != written || written < 30 {
+	if end := writer.end(tp); end != written {
 		t.Errorf("%d batches written, the log ends at %d", written, end)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
@@ -25,6 +24,7 @@ import (
 
 	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it results are taken from the cache
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/test/reference"
 )
 
 // patience is how long anything may take that ought to be quick, on a busy machine.
@@ -92,17 +92,12 @@ var slots = make(chan struct{}, 6)
 // ports hands out addresses that nobody listens on.
 func ports(t testing.TB, n int) (addrs []string) {
 	t.Helper()
-	var held []net.Listener
 	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		port, err := reference.FreePort()
 		if err != nil {
 			t.Fatal(err)
 		}
-		held = append(held, l)
-		addrs = append(addrs, l.Addr().String())
-	}
-	for _, l := range held {
-		l.Close()
+		addrs = append(addrs, fmt.Sprint("127.0.0.1:", port))
 	}
 	return addrs
 }
