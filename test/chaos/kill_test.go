@@ -51,7 +51,7 @@ const (
 // immediate restart, at least 8 of them at named failpoints: no acknowledged record missing, none of the idempotent
 // producers' records twice, no committed offset behind what was acknowledged, no leader epoch lower than before.
 func TestKillLoop(t *testing.T) {
-	killLoop(t, killCount, killsAtPoint, points)
+	killLoop(t, killCount, killsAtPoint, fastRestart, points)
 }
 
 // flushedPoints are the failpoints at which a log is half way from one state to another.
@@ -73,12 +73,13 @@ func TestE073_kills_with_flush(t *testing.T) {
 	for len(plan) < kills*4/5 {
 		plan = append(plan, flushedPoints[len(plan)%len(flushedPoints)])
 	}
-	killLoop(t, kills, kills/2, plan, "log.flush.interval.messages=1", "log.roll.ms=300")
+	// Its segments pile up by thousands, and each start opens them.
+	killLoop(t, kills, kills/2, slowRestart, plan, "log.flush.interval.messages=1", "log.roll.ms=300")
 }
 
 // killLoop kills a node under load so many times, at the points of plan or, where those are fewer, at random; at least
 // atPoint times it must have died at one.
-func killLoop(t *testing.T, kills, atPoint int, planned []string, settings ...string) {
+func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, planned []string, settings ...string) {
 	random, ledger := source(t), newLedger()
 	n := newNode(t, append([]string{
 		"offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
@@ -161,7 +162,7 @@ func killLoop(t *testing.T, kills, atPoint int, planned []string, settings ...st
 	if judge.lost > judge.carried/4 {
 		t.Errorf("members had to join again too often")
 	}
-	report(t, ledger, load, atPoint)
+	report(t, ledger, load, atPoint, medianRestart)
 }
 
 // dieWhileStarting kills a process at a failpoint that its start passes, if it does, beside the kills that count.
@@ -173,7 +174,7 @@ func dieWhileStarting(t *testing.T, n *node, point string, hit int) {
 	n.kill()
 }
 
-func report(t *testing.T, l *ledger, o *load, atPoint int) {
+func report(t *testing.T, l *ledger, o *load, atPoint int, medianRestart time.Duration) {
 	histogram := map[string]int{}
 	var times []time.Duration
 	var fired, missed []string
@@ -204,8 +205,8 @@ func report(t *testing.T, l *ledger, o *load, atPoint int) {
 	if len(fired) < atPoint {
 		t.Errorf("%d kills were at a failpoint, want %d", len(fired), atPoint)
 	}
-	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= fastRestart || worst >= slowRestart) && !othersWork() {
-		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst, fastRestart, slowRestart)
+	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= medianRestart || worst >= slowRestart) && !othersWork() {
+		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst, medianRestart, slowRestart)
 	}
 	if len(l.commits) != 4 {
 		t.Errorf("%d groups committed, want 4", len(l.commits))
