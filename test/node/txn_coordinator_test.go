@@ -639,7 +639,10 @@ func TestT042_level_is_raised_under_an_open_transaction(t *testing.T) {
 	tp, p := c.topic(1, calm), c.transactor()
 	epoch, codes := p.epoch, append(p.add(3, tp, 0), p.send(11, tp, 0, 2))
 	level(1, 2)
-	codes = append(codes, p.send(11, tp, 2, 1), p.end(4, true), until(t, func() int16 { return p.send(12, tp, 3, 1) }), p.end(5, true))
+	codes = append(codes, p.send(11, tp, 2, 1), p.end(4, true))
+	// Version 1 ends without a new epoch: a batch that overtook the marker would be part of the old transaction.
+	c.eventually("the first marker is written", func() bool { return c.stable(tp) == 4 })
+	codes = append(codes, until(t, func() int16 { return p.send(12, tp, 3, 1) }), p.end(5, true))
 	if fmt.Sprint(codes) != "[0 0 0 0 0 0]" || p.epoch != epoch+1 {
 		t.Fatalf("errors %v, epoch %d after %d", codes, p.epoch, epoch)
 	}
