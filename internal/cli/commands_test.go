@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -316,12 +315,7 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 // cannot be reached, are told apart: the second names the setting to change.
 func TestUnreachableAddresses(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed := l.Addr().String()
-	l.Close()
+	closed := fmt.Sprint("127.0.0.1:", freePort(t))
 	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker answers at "+closed, "connection refused", "stele serve", "--bootstrap-server")
 
 	n, err := startFor(t.Context(), t.TempDir(), "advertised.listeners=PLAINTEXT://"+closed)

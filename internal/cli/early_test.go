@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"testing"
 
@@ -12,14 +13,7 @@ import (
 // before the parts behind them. Meant for the race detector.
 func TestClientsDuringStart(t *testing.T) {
 	t.Parallel()
-	reserved, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr := reserved.Addr().String()
-	if err := reserved.Close(); err != nil {
-		t.Fatal(err)
-	}
+	addr := fmt.Sprint("127.0.0.1:", freePort(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	asked := make(chan int)
 	go func() {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/test/reference"
 )
 
 // trio is three nodes in this process that form one cluster.
@@ -29,19 +29,20 @@ type trio struct {
 
 func newTrio(t *testing.T) *trio {
 	tr := &trio{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node{}}
-	var held []net.Listener
 	for i := 1; i <= 3; i++ {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		held, tr.ports[i] = append(held, l), l.Addr().(*net.TCPAddr).Port
-	}
-	for _, l := range held {
-		l.Close()
+		tr.ports[i] = freePort(t)
 	}
 	t.Cleanup(tr.stopAll)
 	return tr
+}
+
+// freePort is a port that no other test's listener or connection takes while its node is down.
+func freePort(t *testing.T) int {
+	port, err := reference.FreePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return port
 }
 
 func (tr *trio) voters() string {

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -74,12 +76,7 @@ func coordinatorNode(ctx context.Context, t *testing.T, admin *kadm.Client, id s
 func (tr *trio) fixedPorts() []string {
 	var listeners []string
 	for i := 1; i <= 3; i++ {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			tr.t.Fatal(err)
-		}
-		defer l.Close()
-		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", l.Addr().(*net.TCPAddr).Port, tr.ports[i]))
+		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", freePort(tr.t), tr.ports[i]))
 	}
 	return listeners
 }
@@ -115,31 +112,29 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 	admin := tr.admin(t)
 	create(ctx, t, admin, "t", 3, 3)
 	first := coordinatorNode(ctx, t, admin, "loop-0")
-	stop := make(chan struct{})
+	var stop atomic.Bool
 	var producers sync.WaitGroup
 	var mu sync.Mutex
 	committed, unknown := map[string]bool{}, map[string]bool{}
 	for who, opts := range [][]kgo.Opt{nil, {kgo.MaxVersions(kversion.V3_5_0())}} {
-		producers.Go(func() {
-			cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID(fmt.Sprint("loop-", who)), kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(20*time.Millisecond))...)
+		opts = append(opts, kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID(fmt.Sprint("loop-", who)), kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(20*time.Millisecond))
+		i := 0
+		// produce is one producer's life: until a transaction has ended after stop, or to its first error.
+		produce := func() error {
+			cl, err := kgo.NewClient(opts...)
 			if err != nil {
-				t.Error(err)
-				return
+				return err
 			}
 			defer cl.Close()
-			for i := 0; ; i++ {
-				select {
-				case <-stop:
-					return
-				default:
-				}
-				name := fmt.Sprintf("%d-%d", who, i)
+			for {
+				i++
+				name, commit := fmt.Sprintf("%d-%d", who, i), i%5 != 3
 				if err := cl.BeginTransaction(); err != nil {
-					t.Errorf("begin %s: %v", name, err)
-					return
+					return err
 				}
-				results := cl.ProduceSync(ctx, kgo.StringRecord(name), kgo.StringRecord(name), kgo.StringRecord(name))
-				commit := i%5 != 3 && results.FirstErr() == nil
+				if err := cl.ProduceSync(ctx, kgo.StringRecord(name), kgo.StringRecord(name), kgo.StringRecord(name)).FirstErr(); err != nil {
+					return err
+				}
 				err := cl.EndTransaction(ctx, kgo.TransactionEndTry(commit))
 				mu.Lock()
 				switch {
@@ -149,7 +144,17 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 					unknown[name] = true
 				}
 				mu.Unlock()
-				if err != nil && ctx.Err() != nil {
+				if err != nil || stop.Load() {
+					return err
+				}
+			}
+		}
+		// franz-go gives up when it dials a dead node twice in a row, or when the coordinator it remembers has left the list of
+		// brokers. Its successor ends what was open. No broker has a reason to refuse either for good.
+		producers.Go(func() {
+			for err := produce(); err != nil && ctx.Err() == nil; err = produce() {
+				if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable {
+					t.Errorf("transaction %d-%d: %v", who, i, err)
 					return
 				}
 			}
@@ -181,7 +186,7 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 		enough(n + 10)
 		again(i)
 	}
-	close(stop)
+	stop.Store(true)
 	producers.Wait()
 	for { // until nothing is open
 		stable, err1 := admin.ListCommittedOffsets(ctx, "t")

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +17,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/reference"
 )
 
 // devCluster is a `stele dev` process and what it says.
@@ -79,31 +80,25 @@ func (d *devCluster) until(text string) string {
 
 func (d *devCluster) tell(command string) { fmt.Fprintln(d.in, command) }
 
-// freePorts is a port from which on those of three nodes are free.
+// takingPorts keeps parallel tests from breaking each other's row of ports.
+var takingPorts sync.Mutex
+
+// freePorts is a port from which on those of three nodes are free: two each, ten apart.
 func freePorts(t *testing.T) int {
 	t.Helper()
-	for range 100 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+	takingPorts.Lock()
+	defer takingPorts.Unlock()
+	first := 0
+	for inARow := 0; inARow < 22; inARow++ {
+		port, err := reference.FreePort()
 		if err != nil {
 			t.Fatal(err)
 		}
-		port := l.Addr().(*net.TCPAddr).Port
-		l.Close()
-		free := true
-		for _, p := range []int{port, port + 1, port + 10, port + 11, port + 20, port + 21} {
-			l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", p))
-			if err != nil {
-				free = false
-				break
-			}
-			l.Close()
-		}
-		if free {
-			return port
+		if port != first+inARow {
+			first, inARow = port, 0
 		}
 	}
-	t.Fatal("no free ports")
-	return 0
+	return first
 }
 
 func TestDevelopersCluster(t *testing.T) {
