@@ -573,6 +573,25 @@ func TestRaisedMinISRCountsBeforeTheShrinkBehindIt(t *testing.T) {
 	}
 }
 
+// The controller's answer to a shrink overtakes the metadata, in which min.insync.replicas rose before it: the high watermark
+// stays all the same.
+func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.create("t", 1, 1, 2)
+	if r := n.produceAcks("t", 1, stamped(3, 0)); r.Err != nil {
+		t.Fatal(r.Err)
+	}
+	n.partition("t").shrinkISR(time.Now().Add(time.Hour))
+	(<-n.altered).done(AlterAccepted, LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
+	n.configs["t"] = TopicConfig{MinISR: 2}
+	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")})
+	n.setISR("t", 1)
+	if p := n.partition("t"); p.Positions().HighWatermark != 0 || len(p.Role().ISR) != 1 {
+		t.Errorf("%+v, in sync %v", p.Positions(), p.Role().ISR)
+	}
+}
+
 // Another broker is elected and then min.insync.replicas falls, in one delta: the old leader does not commit under the
 // new minimum what only it has.
 func TestLoweredMinISRCountsAfterTheElectionBeforeIt(t *testing.T) {

@@ -408,7 +408,7 @@ func TestE067_high_watermark_table(t *testing.T) {
 	step("expansion committed", 15)
 }
 
-// adopt lets the controller accept a change.
+// adopt lets the controller accept a change. A shrink counts when metadata has brought it.
 func adopt(t failer, s *State, c AlterPartition) {
 	t.Helper()
 	var isr []int32
@@ -416,7 +416,11 @@ func adopt(t failer, s *State, c AlterPartition) {
 		isr = append(isr, m.ID)
 	}
 	r := s.AlterPartitionDone(c, AlterAccepted, LeaderAndISR{Leader: 1, LeaderEpoch: c.LeaderEpoch, PartitionEpoch: c.PartitionEpoch + 1, ISR: isr})
-	if r != AlterAdopted {
+	if c.Joining < 0 && r == AlterWaiting {
+		next := s.Role().LeaderAndISR
+		next.PartitionEpoch, next.ISR = c.PartitionEpoch+1, isr
+		s.BecomeLeader(next, NoOffset, time.Time{})
+	} else if c.Joining < 0 || r != AlterAdopted {
 		t.Fatalf("change %+v not adopted: %d", c, r)
 	}
 }

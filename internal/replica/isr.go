@@ -188,6 +188,11 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 	if returned.LeaderEpoch != s.role.LeaderEpoch || returned.PartitionEpoch < s.role.PartitionEpoch {
 		return AlterIgnored
 	}
+	if !s.pending.expand {
+		// Under a min.insync.replicas that this broker has not read yet, those who left may be eligible leaders, whom the
+		// high watermark must not pass (KIP-966). Metadata brings the two in their order; the answer may overtake it.
+		return AlterWaiting
+	}
 	s.pending = nil
 	next := s.role.LeaderAndISR
 	next.ISR = returned.ISR
