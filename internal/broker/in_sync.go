@@ -37,10 +37,13 @@ func (b *Broker) AlterPartition(topic metadata.UUID, change replica.AlterPartiti
 	b.inSync.add(replicaPlace{topic, change.Partition}, inSyncChange{change, done})
 }
 
-// add keeps the newest wish for a partition: there is one in flight at a time, so an older one was given up.
+// add keeps the newest wish for a partition: there is one in flight at a time, so an older one was given up. Its retry may
+// come later all the same.
 func (c *inSyncChanges) add(place replicaPlace, change inSyncChange) {
 	c.mu.Lock()
-	c.pending[place] = change
+	if queued, ok := c.pending[place]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
+		c.pending[place] = change
+	}
 	c.mu.Unlock()
 	select {
 	case c.wake <- struct{}{}:

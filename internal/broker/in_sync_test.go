@@ -46,3 +46,16 @@ func TestInSyncChangesGoInParts(t *testing.T) {
 		t.Errorf("%d of %d asked for, %d answered, %d in one request", asked, all, answered, largest)
 	}
 }
+
+// The retry of a change that metadata has ended meanwhile does not take the place of the next, whose partition would wait for
+// an answer for good.
+func TestALateRetryDisplacesNoChange(t *testing.T) {
+	t.Parallel()
+	c := newInSyncChanges(1)
+	for _, epoch := range []int32{3, 4, 3} {
+		c.add(replicaPlace{}, inSyncChange{change: replica.AlterPartition{PartitionEpoch: epoch}})
+	}
+	if got := c.take()[replicaPlace{}].change; got.PartitionEpoch != 4 {
+		t.Errorf("asked for %+v", got)
+	}
+}
