@@ -713,7 +713,7 @@ func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) erro
 	if off := ld.failure(); off != nil {
 		return nil
 	}
-	for _, save := range []func(*logDir) error{d.savePositions, d.saveHighWatermarks, d.saveCleanedTo} {
+	for _, save := range []func(*logDir) error{d.savePositions, d.saveCleanedTo} {
 		if err := save(ld); err != nil {
 			errs = append(errs, err)
 		}

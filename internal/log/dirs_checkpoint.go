@@ -26,12 +26,12 @@ func parseCleanShutdown(data []byte) int64 {
 	return *m.BrokerEpoch
 }
 
-// CheckpointPositions writes recovery points and log starts of every online directory, where they have changed.
+// CheckpointPositions writes recovery points, log starts and high watermarks of every online directory, where they have changed.
 func (d *Dirs) CheckpointPositions() error {
 	return d.eachOnline(d.savePositions)
 }
 
-// CheckpointHighWatermarks writes the high watermarks likewise.
+// CheckpointHighWatermarks writes the high watermarks alone.
 func (d *Dirs) CheckpointHighWatermarks() error {
 	return d.eachOnline(d.saveHighWatermarks)
 }
@@ -39,6 +39,11 @@ func (d *Dirs) CheckpointHighWatermarks() error {
 func (d *Dirs) saveHighWatermarks(ld *logDir) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
+	return d.writeHighWatermarks(ld)
+}
+
+// writeHighWatermarks does so. writeMu is held.
+func (d *Dirs) writeHighWatermarks(ld *logDir) error {
 	return d.saveCheckpoint(ld, HighWatermarkCheckpoint, &ld.highWatermarks, func(l *Log) (int64, bool) {
 		return l.cur.Load().HighWatermark, true
 	})
@@ -73,7 +78,7 @@ func (d *Dirs) eachOnline(f func(*logDir) error) error {
 	return first
 }
 
-// savePositions writes recovery points and log starts. The caller may hold a log's lock. Callers that come while a
+// savePositions writes those of one directory. The caller may hold a log's lock. Callers that come while a
 // write is under way share the next one.
 func (d *Dirs) savePositions(ld *logDir) error {
 	mine := ld.requests.Add(1)
@@ -94,6 +99,9 @@ func (d *Dirs) savePositions(ld *logDir) error {
 func (d *Dirs) writePositions(ld *logDir) error {
 	// A recovery point that the log start has raised says nothing of what lies below the log start: that goes first.
 	if err := d.saveCheckpoint(ld, LogStartCheckpoint, &ld.logStarts, (*Log).LogStartToSave); err != nil {
+		return err
+	}
+	if err := d.writeHighWatermarks(ld); err != nil {
 		return err
 	}
 	return d.saveCheckpoint(ld, RecoveryPointCheckpoint, &ld.recoveryPoints, func(l *Log) (int64, bool) {

@@ -689,6 +689,7 @@ func (d *loader) decideBounds() error {
 	}
 	l.logStart = max(l.o.LogStart, d.segs[0].base)
 	l.hw = min(max(l.o.HighWatermark, l.logStart), l.leo)
+	l.hwPeak = l.hw
 	point := min(max(l.o.RecoveryPoint, 0), l.leo)
 	if l.o.Clean && d.dropped == 0 && d.scanned == 0 {
 		point = l.leo
@@ -697,8 +698,8 @@ func (d *loader) decideBounds() error {
 	if err := d.coverEpochs(); err != nil {
 		return err
 	}
-	// Damage below the recovery point was cut off: what is appended in its place must not pass for synced.
-	l.positionsUnsaved = point < l.o.RecoveryPoint
+	// What is appended in the place of records that are gone must not pass for synced, nor for committed.
+	l.positionsUnsaved = point < l.o.RecoveryPoint || l.leo < l.o.HighWatermark
 	if c := l.epochs.TruncateFromEnd(l.leo).TruncateFromStart(l.logStart); !c.Equal(l.epochs) {
 		l.epochs, l.epochsStale = c, true
 	}

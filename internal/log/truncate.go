@@ -181,6 +181,10 @@ func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first
 		// With the higher one of the checkpoint the next start would drop whatever is appended from here on.
 		l.logStart, l.positionsUnsaved = l.leo, true
 	}
+	if l.leo < l.hwPeak {
+		// With the one of the checkpoint the next start would take whatever is appended from here on for committed.
+		l.hwPeak, l.positionsUnsaved = l.leo, true
+	}
 	l.hw = min(l.hw, l.leo)
 	if !mutantEpochsNotCut {
 		l.epochs, l.epochsStale = l.epochs.TruncateFromEnd(l.leo), true
@@ -243,7 +247,7 @@ func (l *Log) afterCut() error {
 	return ifNotFull(l.savePositionsDue())
 }
 
-// savePositionsDue makes a lowered recovery point or a raised log start durable, if one has not been yet. Nothing is
+// savePositionsDue makes a lowered recovery point or high watermark or a raised log start durable, if one has not been yet. Nothing is
 // appended before that has succeeded: a truncation on a full disk may leave it to the next append.
 func (l *Log) savePositionsDue() error {
 	if !l.positionsUnsaved {

@@ -611,3 +611,47 @@ func TestLoweredMinISRCountsAfterTheElectionBeforeIt(t *testing.T) {
 		t.Errorf("%+v", pos)
 	}
 }
+
+// A log goes back below its high watermark, by a truncation or by losing power, and other records take those offsets. After a
+// kill the checkpoint does not make them committed.
+func TestACheckpointDoesNotCommitOtherRecords(t *testing.T) {
+	t.Parallel()
+	crash := func(n *node, loss vfs.Loss) {
+		left := n.fs.CrashClone(loss, 1)
+		if err := n.m.Close(t.Context(), -1); err != nil {
+			n.t.Fatal(err)
+		}
+		n.fs, n.files = left, left
+		n.start()
+	}
+	for name, goBack := range map[string]func(*node){
+		"power": func(n *node) { crash(n, vfs.LoseUnsynced) },
+		"truncation": func(n *node) {
+			p := n.partition("t")
+			p.log().SetHighWatermark(0) // a follower's may fall before the cut
+			if err := p.log().TruncateTo(0, "test"); err != nil {
+				n.t.Fatal(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := newNode(t)
+			n.create("t", 1, 1, 2)
+			n.setISR("t", 1)
+			n.mustProduce("t", 5)
+			if err := n.m.o.Dirs.CheckpointHighWatermarks(); err != nil {
+				t.Fatal(err)
+			}
+			n.setISR("t", 1, 2)
+			n.elect("t", 2)
+			goBack(n)
+			n.elect("t", 1)
+			n.produceAcks("t", 1, stamped(5, 0))
+			crash(n, vfs.LoseNothing)
+			n.elect("t", 1)
+			if pos := n.partition("t").Positions(); pos.HighWatermark != 0 || pos.End != 5 {
+				t.Errorf("%+v", pos)
+			}
+		})
+	}
+}
