@@ -241,17 +241,14 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 		}
 		return
 	}
-	was, is, start, changed := p.follow(l)
+	was, is, start, changed, err := p.follow(l)
 	if !changed {
 		return
 	}
 	tell.roleChange(was, is, p.Positions().End, a)
-	if start.Truncate {
-		// No epoch is known: what lies above the high watermark cannot be compared with the leader's.
-		if err := p.log().TruncateTo(start.FetchOffset, "no leader epoch is known"); err != nil {
-			_ = p.failedIO(err)
-			return
-		}
+	if err != nil {
+		_ = p.failedIO(err)
+		return
 	}
 	if start.Restart || was.Leader != is.Leader {
 		m.fetchers.follow(p, is)

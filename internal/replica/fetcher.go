@@ -225,7 +225,7 @@ func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next tim
 	})
 	if n := len(of); n > 0 {
 		// An answer may be filled by the first partitions: each gets its turn.
-		f.turn = (f.turn + 1) % n
+		f.turn %= n
 		of = append(of[f.turn:n:n], of[:f.turn]...)
 	}
 	kept := of[:0]
@@ -247,6 +247,10 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		f.idle(ctx, next)
 		return false
 	}
+	if awaitFlushes(ctx, of) {
+		return true // a flush may have failed, or a role changed
+	}
+	f.turn++
 	fetching, interrupt := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -358,7 +362,6 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		}
 	}
 	sideBySide(syncing, take)
-	var flushing []*Partition
 	throttled := 0
 	for _, t := range all {
 		if t.p.followerThrottled.Load() {
@@ -370,15 +373,10 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		f.m.tellFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
 		f.settle(t.asked, t.step, t.err)
 		if t.step == FollowAppend {
-			pos := t.p.Positions()
-			f.setInSync(t.s, t.a.HighWatermark >= 0 && pos.End >= t.a.HighWatermark)
-			if pos.AckEnd < pos.End {
-				flushing = append(flushing, t.p)
-			}
+			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
 		}
 	}
 	f.m.followerRate.took(throttled, f.m.now())
-	awaitFlushes(ctx, flushing)
 }
 
 func (f *fetcher) setInSync(s *following, inSync bool) {
@@ -388,10 +386,16 @@ func (f *fetcher) setInSync(s *following, inSync bool) {
 }
 
 // awaitFlushes waits until all that was appended is as durable as flush.messages asks for: the next fetch tells the leader
-// that this replica has it. The flushes of one answer run side by side.
-func awaitFlushes(ctx context.Context, all []*Partition) {
+// that this replica has it, also what came from an earlier leader. The flushes run side by side.
+func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
+	var all []*Partition
+	for _, a := range of {
+		if a.p.flushesFollowed() {
+			all = append(all, a.p)
+		}
+	}
 	if len(all) == 0 {
-		return
+		return false
 	}
 	woken := newSignal()
 	watches := make([]watch, len(all))
@@ -404,15 +408,19 @@ func awaitFlushes(ctx context.Context, all []*Partition) {
 		watches[i] = watch{kind: boundAny, waiter: woken}
 		p.wait.add(&watches[i])
 	}
-	for ctx.Err() == nil && slices.ContainsFunc(all, func(p *Partition) bool {
-		pos := p.Positions()
-		return p.Err() == nil && p.Role().Kind == RoleFollower && pos.AckEnd < pos.End
-	}) {
+	for ctx.Err() == nil && slices.ContainsFunc(all, (*Partition).flushesFollowed) {
 		select {
 		case <-woken:
 		case <-ctx.Done():
 		}
 	}
+	return true
+}
+
+// flushesFollowed says whether this is a follower with records that wait for their flush.
+func (p *Partition) flushesFollowed() bool {
+	pos := p.Positions()
+	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == RoleFollower
 }
 
 // settle notes how a partition is doing after an answer.
@@ -545,28 +553,36 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (FollowS
 // storeFollowed appends records that the leader sent. What does not continue the log is never appended: one log's
 // history is then not the other's, and both ends are in the error.
 func (p *Partition) storeFollowed(q FollowQuery, records []byte) error {
-	_, err := p.log().AppendAsFollowerDeferred(records, q.CurrentLeaderEpoch)
+	err := appendCopied(p.log(), (*log.Log).AppendAsFollowerDeferred, records, q.CurrentLeaderEpoch)
+	if err == nil {
+		return nil
+	}
 	var offset *log.UnexpectedOffsetError
 	var epoch *log.UnexpectedEpochError
-	switch {
-	case errors.As(err, &epoch):
-	case errors.As(err, &offset):
-		pos := p.Positions()
-		first := record.Batch(records)
-		if pos.LogStart == pos.End && first.BaseOffset() < pos.End && first.LastOffset() >= pos.End {
-			// An empty log that begins inside of the leader's first batch takes the whole of it.
-			if err := p.log().TruncateFullyAndStartAt(first.BaseOffset(), "the leader's first batch begins earlier"); err != nil {
-				return err
-			}
-			if _, err = p.log().AppendAsFollowerDeferred(records, q.CurrentLeaderEpoch); err == nil {
-				return nil
-			}
-		}
-	default:
+	if !errors.As(err, &epoch) && !errors.As(err, &offset) {
 		return err
 	}
 	return fmt.Errorf("asked from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
 		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(records), p.describeLog(), err)
+}
+
+// appendCopied appends another log's records with add. An empty log that begins inside of the first batch takes the whole of it.
+func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32) error {
+	_, err := add(l, records, leaderEpoch)
+	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
+		return err
+	}
+	v := l.View()
+	pos, first := positionsOf(v), record.Batch(records)
+	v.Release()
+	if pos.LogStart < pos.End || first.BaseOffset() >= pos.End || first.LastOffset() < pos.End {
+		return err
+	}
+	if err := l.TruncateFullyAndStartAt(first.BaseOffset(), "the leader's first batch begins earlier"); err != nil {
+		return err
+	}
+	_, err = add(l, records, leaderEpoch)
+	return err
 }
 
 // evidenceBatches is how many batches and epochs a line about differing logs names.

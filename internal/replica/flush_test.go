@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
@@ -126,4 +127,24 @@ func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 	if r := late.Results()[0]; !errors.Is(r.Err, ErrTimedOut) {
 		t.Errorf("no follower has it: %+v", r)
 	}
+}
+
+// A new leader is not told of records whose flush began under the one before and has not ended.
+func TestANewLeaderHearsOfFlushedRecordsOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, f := newFlushingNode(t, 1, 2)
+		line := &nextDoor{leader: newNode(t)}
+		n.m.o.Leader = func(int32) Leader { return line }
+		goOn := make(chan struct{})
+		f.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0/00000000000000000000.log", Before: func() { <-goOn }})
+		n.request(1, time.Minute, 0)
+		n.elect("t", 2)
+		settle(time.Second)
+		before := line.exchange()
+		close(goOn)
+		settle(time.Second)
+		if after := line.exchange(); before != "" || after != "fetch(1,0)" {
+			t.Errorf("before the flush %q, after it %q", before, after)
+		}
+	})
 }

@@ -563,3 +563,19 @@ func TestAMoveThatFailsAtTheSwapCanBeRepeated(t *testing.T) {
 		}
 	})
 }
+
+// A log that starts inside a batch is moved, and starts where it did.
+func TestAMoveFromInsideABatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := moving(t)
+		n.create("t", 1)
+		n.mustProduce("t", 5)
+		n.deleteTo(2)
+		before := n.partition("t").Positions()
+		n.move("/b")
+		settle(5 * time.Second)
+		if got, pos := n.replicas(), n.partition("t").Positions(); !slices.Equal(got, []string{"/b live lag 0"}) || pos != before {
+			t.Errorf("%v, %+v\n%s", got, pos, n.logs)
+		}
+	})
+}

@@ -145,7 +145,7 @@ func (p *Partition) lead(l LeaderAndISR, now time.Time) (was, is *Role, changed 
 }
 
 // follow becomes a follower as l says. start is for the fetcher.
-func (p *Partition) follow(l LeaderAndISR) (was, is *Role, start FollowerStart, changed bool) {
+func (p *Partition) follow(l LeaderAndISR) (was, is *Role, start FollowerStart, changed bool, err error) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
@@ -154,13 +154,18 @@ func (p *Partition) follow(l LeaderAndISR) (was, is *Role, start FollowerStart, 
 	start, changed = p.state.BecomeFollower(l, positionsOf(v), latest.Epoch, known)
 	v.Release()
 	is = p.state.Role()
-	p.role.Store(is)
 	p.mu.Unlock()
+	if start.Truncate {
+		// What lies above the high watermark cannot be compared with the leader's. Once the role is published a fetcher may
+		// append, and report, what must stay.
+		err = p.log().TruncateTo(start.FetchOffset, "no leader epoch is known")
+	}
+	p.role.Store(is)
 	p.roleMu.Unlock()
 	if changed {
 		p.wait.all()
 	}
-	return was, is, start, changed
+	return was, is, start, changed, err
 }
 
 // advanceLocked moves the high watermark as far as the replicas allow, this one with what flush.messages lets it
