@@ -213,7 +213,7 @@ func (a *admin) deleteAndTurn(ctx context.Context) {
 }
 
 func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
-	_, to, err := a.leader(ctx, k.name, partition)
+	topic, to, err := a.leader(ctx, k.name, partition)
 	if err != nil {
 		return
 	}
@@ -221,6 +221,9 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	req.TimeoutMillis = 700
 	p := kmsg.NewDeleteRecordsRequestTopicPartition()
 	p.Partition, p.Offset = int32(partition), -1
+	if one := a.w.replicaAt(to.leader, topic.id, p.Partition); one != nil && a.rng.IntN(3) == 0 {
+		p.Offset = one.Positions().HighWatermark - 1 // often inside a batch
+	}
 	t := kmsg.NewDeleteRecordsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)

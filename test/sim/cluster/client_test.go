@@ -220,6 +220,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		rt := kmsg.NewProduceRequestTopic()
 		rt.Topic, rt.TopicID, rt.Partitions = p.kind.name, t.id, append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
+		since := p.w.roleAt(to.leader, t.id, int32(partition)).LeaderEpoch
 		resp, err := p.ask(ctx, to.leader, 6*time.Second, req)
 		if err != nil {
 			p.stale = true
@@ -238,7 +239,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 			p.w.acked.Add(1)
 			if one.BaseOffset >= 0 && p.acks == -1 {
 				op.produced(to.epoch, one.BaseOffset)
-				p.w.acknowledged(to.leader, t.id, int32(partition), one.BaseOffset, ids)
+				p.w.acknowledged(to.leader, t.id, int32(partition), since, one.BaseOffset, ids)
 			}
 			return
 		case errors.Is(err, kerr.DuplicateSequenceNumber):
@@ -352,7 +353,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	op.fetched(from.epoch, one.HighWatermark)
-	isr := c.w.inSync(from.leader, t.id, int32(partition))
+	isr := c.w.roleAt(from.leader, t.id, int32(partition)).ISR
 	err = readBatches(one.RecordBatches, true, func(b *readBatch) error {
 		for _, rec := range b.records {
 			if rec.offset < at.offset {

@@ -75,6 +75,8 @@ func (c *commits) commit(ctx context.Context, topic string, id metadata.UUID, pa
 	rt := kmsg.NewOffsetCommitRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = topic, id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
+	unclean := c.w.uncleanOffsets() // one that comes while the answer is on its way may cost the commit
+	_, before := c.w.offsets()
 	resp, err := c.ask(ctx, c.coord, 5*time.Second, req)
 	if err != nil {
 		c.coord = 0
@@ -91,8 +93,9 @@ func (c *commits) commit(ctx context.Context, topic string, id metadata.UUID, pa
 		s.unsure = append(s.unsure, one)
 		return
 	}
-	s.last, s.unclean = one, c.w.uncleanOffsets()
+	s.last, s.unclean = one, unclean
 	_, s.there = c.w.offsets()
+	s.there.low = before.low
 	c.w.committed.Add(1)
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -136,15 +137,15 @@ func (w *world) promise(topic metadata.UUID, partition int32, all ...evidence) {
 	}
 }
 
-// acknowledged takes an acknowledgement of acks=all: each record is a promise from now on.
-func (w *world) acknowledged(node int, topic metadata.UUID, partition int32, base int64, ids []uint64) {
+// acknowledged takes an acknowledgement of acks=all: each record is a promise from now on. since is the leader epoch that
+// the node knew when it was asked.
+func (w *world) acknowledged(node int, topic metadata.UUID, partition, since int32, base int64, ids []uint64) {
 	found := w.written(node, topic, partition, base, ids)
 	if len(found) == len(ids) {
 		w.promise(topic, partition, found...)
 		return
 	}
-	// The leader has ended, or does not lead any more, since it answered; or it has acknowledged what it has not. The epoch
-	// cannot have been far below the present one: a leader that others have succeeded soon acknowledges nothing.
+	// The leader has ended, or does not lead any more, since it answered; or it has acknowledged what it has not.
 	w.unplaced.Add(1)
 	w.lines.say("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
 	w.mu.Lock()
@@ -157,18 +158,14 @@ func (w *world) acknowledged(node int, topic metadata.UUID, partition int32, bas
 		return
 	}
 	for i, id := range ids {
-		p.evidence = append(p.evidence, evidence{offset: base + int64(i), id: id, low: p.leaderEpoch - 2, high: p.leaderEpoch, what: "acknowledged by all in sync", judgedIn: -1, isr: p.replicas, at: time.Now().Add(-time.Minute)})
+		p.evidence = append(p.evidence, evidence{offset: base + int64(i), id: id, low: since, high: p.leaderEpoch, what: "acknowledged by all in sync", judgedIn: -1, isr: p.replicas, at: time.Now().Add(-time.Minute)})
 	}
 }
 
 // written finds records in the log of the node that acknowledged them just now.
 func (w *world) written(node int, topic metadata.UUID, partition int32, base int64, ids []uint64) (found []evidence) {
-	n := w.hosts[node-1].node()
-	if n == nil || n.Replicas() == nil {
-		return nil
-	}
-	one, err := n.Replicas().PartitionByID(topic, partition)
-	if err != nil {
+	one := w.replicaAt(node, topic, partition)
+	if one == nil {
 		return nil
 	}
 	raw, err := one.ReadLog(base, make([]byte, 0, 4096))
@@ -207,14 +204,22 @@ func (w *world) abandon(ids []uint64) {
 	}
 }
 
-// inSync is who is in sync by the leader's word.
-func (w *world) inSync(node int, topic metadata.UUID, partition int32) []int32 {
+// replicaAt is a node's replica of a partition, nil if it has none now.
+func (w *world) replicaAt(node int, topic metadata.UUID, partition int32) *replica.Partition {
 	if n := w.hosts[node-1].node(); n != nil && n.Replicas() != nil {
 		if one, err := n.Replicas().PartitionByID(topic, partition); err == nil {
-			return one.Role().ISR
+			return one
 		}
 	}
 	return nil
+}
+
+// roleAt is what a node believes of a partition: no epoch and nobody in sync if it has none.
+func (w *world) roleAt(node int, topic metadata.UUID, partition int32) replica.LeaderAndISR {
+	if one := w.replicaAt(node, topic, partition); one != nil {
+		return one.Role().LeaderAndISR
+	}
+	return replica.LeaderAndISR{LeaderEpoch: replica.NoEpoch}
 }
 
 // allLost says whether every replica that was in sync has lost what was not synced since. Where no eligible leaders are
