@@ -316,6 +316,9 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 					t.Fatal(r.Err)
 				}
 			}
+			if raw, err = p.ReadLog(0, make([]byte, 1<<20)); err != nil {
+				t.Fatal(err)
+			}
 			n.m.setRates(NoRates)
 			before := fmt.Sprint(p.log().View().Epochs.Entries())
 			settle(5 * time.Second)
@@ -329,7 +332,7 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 				t.Errorf("epochs %s, were %s", got, before)
 			}
 			all, err := p.ReadLog(0, make([]byte, 1<<20))
-			if err != nil || !slices.Equal(all[:100], raw[:100]) {
+			if err != nil || !slices.Equal(all, raw) {
 				t.Errorf("records differ: %v", err)
 			}
 		})
