@@ -77,7 +77,7 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 		t.Fatalf("without broker 3: %+v", p)
 	}
 	c.until("broker 2 has the record", func() (bool, string) {
-		return c.brokers[2].logSize() > replicated, "its log has not grown"
+		return c.brokers[2].logSize("t") > replicated, "its log has not grown"
 	})
 	c.brokers[1].kill()
 	list := func(version int16, timestamp int64) string {
@@ -153,7 +153,7 @@ func TestProduceIsPipelinedOverReplication(t *testing.T) {
 	c.brokers[2].pause()
 	var resumed atomic.Bool
 	for i := range int64(5) {
-		req, before := firstOfProducer(t, i, time.Hour), c.brokers[1].logSize()
+		req, before := firstOfProducer(t, i, time.Hour), c.brokers[1].logSize("t")
 		senders.Go(func() {
 			resp, err := conn.RequestVersion(t.Context(), req, 9)
 			if err != nil {
@@ -162,16 +162,16 @@ func TestProduceIsPipelinedOverReplication(t *testing.T) {
 				t.Errorf("request %d: %+v; the follower runs: %v", i, p, resumed.Load())
 			}
 		})
-		c.until("the leader has appended it", func() (bool, string) { return c.brokers[1].logSize() > before, fmt.Sprint("request ", i) })
+		c.until("the leader has appended it", func() (bool, string) { return c.brokers[1].logSize("t") > before, fmt.Sprint("request ", i) })
 	}
 	resumed.Store(true)
 	c.brokers[2].resume()
 	senders.Wait()
 }
 
-// logSize is the bytes in the first segment of t-0, 0 while there is none.
-func (n *node) logSize() int64 {
-	info, err := os.Stat(filepath.Join(n.dirs[0], "t-0", "00000000000000000000.log"))
+// logSize is the bytes in the first segment of partition 0, 0 while there is none.
+func (n *node) logSize(topic string) int64 {
+	info, err := os.Stat(filepath.Join(n.dirs[0], topic+"-0", "00000000000000000000.log"))
 	if err != nil {
 		return 0
 	}

@@ -7,9 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -271,62 +269,6 @@ func TestE069_the_last_known_leader(t *testing.T) {
 	c.brokers[3].start()
 	c.led("t", 1, 1, 2, 3)
 	c.equal("t", 5, 1, 2, 3)
-}
-
-// E-070: a partition moves from brokers 1 and 2 to 2 and 3 while records come in. The leader epoch rises when 1 leaves, no
-// record is lost, and a consumer that reads along meets no epoch that diverges.
-func TestE070_reassignment_under_load(t *testing.T) {
-	t.Parallel()
-	c := newCluster(t, 3)
-	c.create("t", []int32{1, 2})
-	before := c.led("t", 1, 1, 2)
-	stop, begun, told := make(chan struct{}), make(chan struct{}), map[int64]string{}
-	var loading sync.WaitGroup
-	loading.Go(func() {
-		leader := int32(1)
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				return
-			default:
-			}
-			value := fmt.Sprint("r", i)
-			for try := 0; try < 500; try++ {
-				base, err := c.produce(leader, "t", -1, "r", i, 1)
-				if err == nil {
-					told[base] = value
-					if len(told) == 30 {
-						close(begun)
-					}
-					break
-				}
-				leader = leader%3 + 1
-				<-time.After(10 * time.Millisecond)
-			}
-		}
-	})
-	<-begun
-	if err := c.reassign("t", 2, 3); err != nil {
-		t.Error(err)
-	}
-	after := c.state("t", func(s state) bool { return sameMembers(s.replicas, []int32{2, 3}) && sameMembers(s.isr, []int32{2, 3}) })
-	close(stop)
-	loading.Wait()
-	if after.epoch <= before.epoch || after.leader == 1 {
-		t.Errorf("before %+v, after %+v", before, after)
-	}
-	held := values(t, c.equal("t", -1, 2, 3))
-	for offset, value := range told {
-		if held[offset] != value {
-			t.Errorf("offset %d holds %q, acknowledged was %q", offset, held[offset], value)
-		}
-	}
-	if len(told) < 31 {
-		t.Errorf("only %d records were written", len(told))
-	}
-	if lines := c.brokers[2].lines("truncating"); len(lines) > 0 {
-		t.Errorf("something was cut: %v", lines)
-	}
 }
 
 // E-111: a transaction marker of a coordinator whose epoch is older than the last one stored is refused with 52, also by

@@ -62,3 +62,26 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 		t.Errorf("before %+v, moved %+v, reordered %+v, shrunk %+v", before, moved, reordered, shrunk)
 	}
 }
+
+// M-052 with a replica that is to stay and is down: a move to as many replicas ends without it, one to fewer waits for it.
+func TestM052_a_replica_that_stays_is_down(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 5, "broker.session.timeout.ms=300000")
+	for _, topic := range []string{"same", "fewer"} {
+		c.create(topic, []int32{1, 2, 3})
+		c.mustProduce(1, topic, -1, "a", 0, 50)
+	}
+	c.brokers[3].stop()
+	c.led("fewer", 1, 1, 2)
+	if err := errors.Join(c.reassign("same", 3, 4, 5), c.reassign("fewer", 3, 4)); err != nil {
+		t.Fatal(err)
+	}
+	c.led("same", 4, 4, 5)
+	if s := c.led("fewer", 1, 1, 2, 4); !slices.Equal(s.replicas, []int32{3, 4, 1, 2}) {
+		t.Errorf("while it waits: %+v", s)
+	}
+	c.brokers[3].start()
+	c.led("fewer", 3, 3, 4)
+	c.equal("fewer", 50, 3, 4)
+	c.equal("same", 50, 3, 4, 5)
+}

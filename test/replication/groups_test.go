@@ -1,0 +1,225 @@
+package replication
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/bench/probe"
+)
+
+const offsetsTopic = "__consumer_offsets"
+
+// coordinated is three brokers, of which 1 coordinates all groups and none is given up for being slow. Group "kept" has
+// committed offset 5 of t-0.
+func coordinated(t *testing.T, set ...string) *cluster {
+	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
+	c.create(offsetsTopic, []int32{1, 2, 3}, set...)
+	c.create("t", []int32{1, 2, 3})
+	c.comesToSay(1, commitOf("kept", 5), "0")
+	return c
+}
+
+func joinOf(group, member string) kmsg.Request {
+	return &kmsg.JoinGroupRequest{Version: 3, Group: group, MemberID: member, SessionTimeoutMillis: 300_000, RebalanceTimeoutMillis: 300_000,
+		ProtocolType: "test", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "p"}}}
+}
+
+func syncOf(group, member string, generation int32) kmsg.Request {
+	return &kmsg.SyncGroupRequest{Version: 3, Group: group, MemberID: member, Generation: generation,
+		GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: member, MemberAssignment: []byte("share")}}}
+}
+
+func commitOf(group string, offset int64) kmsg.Request {
+	return &kmsg.OffsetCommitRequest{Version: 8, Group: group, Generation: -1,
+		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}}}}
+}
+
+func offsetsOf(group string, stable bool) kmsg.Request {
+	return &kmsg.OffsetFetchRequest{Version: 7, Group: group, RequireStable: stable}
+}
+
+func describeOf(group string) kmsg.Request {
+	return &kmsg.DescribeGroupsRequest{Version: 5, Groups: []string{group}}
+}
+
+// brief is the error code of a coordinator's answer, and what else the tests look at.
+func brief(resp kmsg.Response) string {
+	switch r := resp.(type) {
+	case *kmsg.JoinGroupResponse:
+		return fmt.Sprint(r.ErrorCode)
+	case *kmsg.SyncGroupResponse:
+		return fmt.Sprintf("%d [%s]", r.ErrorCode, r.MemberAssignment)
+	case *kmsg.HeartbeatResponse:
+		return fmt.Sprint(r.ErrorCode)
+	case *kmsg.LeaveGroupResponse:
+		return fmt.Sprint(r.ErrorCode)
+	case *kmsg.OffsetCommitResponse:
+		return fmt.Sprint(r.Topics[0].Partitions[0].ErrorCode)
+	case *kmsg.OffsetFetchResponse:
+		if len(r.Topics) == 0 {
+			return fmt.Sprint(r.ErrorCode)
+		}
+		return fmt.Sprint(r.ErrorCode, " at ", r.Topics[0].Partitions[0].Offset)
+	case *kmsg.OffsetDeleteResponse:
+		return fmt.Sprint(r.ErrorCode)
+	case *kmsg.DescribeGroupsResponse:
+		return fmt.Sprintf("%d [%s] of %d", r.Groups[0].ErrorCode, r.Groups[0].State, len(r.Groups[0].Members))
+	case *kmsg.ListGroupsResponse:
+		return fmt.Sprint(r.ErrorCode, " with ", len(r.Groups))
+	case *kmsg.DeleteGroupsResponse:
+		return fmt.Sprint(r.Groups[0].ErrorCode)
+	case *kmsg.ConsumerGroupHeartbeatResponse:
+		return fmt.Sprint(r.ErrorCode)
+	case *kmsg.ConsumerGroupDescribeResponse:
+		return fmt.Sprint(r.Groups[0].ErrorCode)
+	}
+	return fmt.Sprint(resp)
+}
+
+// ask sends a request as it is, on a connection of its own, and does not wait for the answer.
+func (c *cluster) ask(broker int32, req kmsg.Request) <-chan string {
+	c.t.Helper()
+	conn, err := probe.Dial(c.brokers[broker].addr, patience)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	answer := make(chan string, 1)
+	go func() {
+		defer conn.Close()
+		if resp, err := conn.Request(req); err != nil {
+			answer <- err.Error()
+		} else {
+			answer <- brief(resp)
+		}
+	}()
+	return answer
+}
+
+func (c *cluster) says(broker int32, req kmsg.Request, want string) {
+	c.t.Helper()
+	if got := <-c.ask(broker, req); got != want {
+		c.t.Errorf("%s: %s, want %s", kmsg.NameForKey(req.Key()), got, want)
+	}
+}
+
+func (c *cluster) comesToSay(broker int32, req kmsg.Request, want string) {
+	c.t.Helper()
+	c.until(kmsg.NameForKey(req.Key())+" is answered "+want, func() (bool, string) { got := <-c.ask(broker, req); return got == want, got })
+}
+
+// join joins a group at broker 1.
+func (c *cluster) join(group, member string) *kmsg.JoinGroupResponse {
+	c.t.Helper()
+	resp := inVersion[*kmsg.JoinGroupResponse](c, 1, 3, joinOf(group, member))
+	if resp.ErrorCode != 0 {
+		c.t.Fatalf("joining %s: %d", group, resp.ErrorCode)
+	}
+	return resp
+}
+
+// commitWithout3 pauses broker 3, and has "kept" commit offset 6, which only brokers 1 and 2 get.
+func (c *cluster) commitWithout3() <-chan string {
+	c.t.Helper()
+	c.brokers[3].pause()
+	before := c.brokers[1].logSize(offsetsTopic)
+	answer := c.ask(1, commitOf("kept", 6))
+	c.until("broker 2 has the commit", func() (bool, string) { return c.brokers[2].logSize(offsetsTopic) > before, "its log has not grown" })
+	return answer
+}
+
+// G-055: the leader of the offsets partition moves while a join and a sync are parked: both are answered 16, and the next
+// coordinator has their groups Stable in the old generation.
+func TestG055_the_coordinator_moves(t *testing.T) {
+	t.Parallel()
+	c := coordinated(t)
+	first, joins := map[string]string{}, map[string]<-chan string{}
+	for _, group := range []string{"syncing", "joining"} {
+		first[group] = c.join(group, "").MemberID
+		c.says(1, syncOf(group, first[group], 1), "0 [share]")
+		joins[group] = c.ask(1, joinOf(group, ""))
+		c.comesToSay(1, describeOf(group), "0 [PreparingRebalance] of 2")
+	}
+	var second string
+	for _, m := range c.join("syncing", first["syncing"]).Members {
+		if m.MemberID != first["syncing"] {
+			second = m.MemberID
+		}
+	}
+	// Nothing shows a parked sync, except that it displaces the member's earlier one.
+	parked, other := c.ask(1, syncOf("syncing", second, 2)), c.ask(1, syncOf("syncing", second, 2))
+	select {
+	case <-parked:
+		parked = other
+	case <-other:
+	}
+	if err := c.reassign(offsetsTopic, 2, 1, 3); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := kadm.NewClient(c.client).ElectLeaders(t.Context(), kadm.ElectPreferredReplica, kadm.TopicsSet{offsetsTopic: {0: {}}}); err != nil {
+		t.Fatal(err)
+	}
+	if joined, synced := <-joins["joining"], <-parked; joined != "16" || synced != "16 []" {
+		t.Errorf("the parked join: %s, the parked sync: %s", joined, synced)
+	}
+	for group, member := range first {
+		c.comesToSay(2, describeOf(group), "0 [Stable] of 1")
+		c.says(2, syncOf(group, member, 1), "0 [share]")
+		c.says(2, syncOf(group, member, 2), "22 []")
+	}
+}
+
+// G-056: a coordinator that is loading (it waits for a follower to have what it has read) answers Heartbeat with 0 and
+// everything else with 14.
+func TestG056_a_loading_coordinator(t *testing.T) {
+	t.Parallel()
+	c := coordinated(t)
+	c.commitWithout3()
+	c.brokers[1].kill()
+	c.comesToSay(2, offsetsOf("kept", false), "14")
+	c.says(2, offsetsOf("kept", true), "14")
+	c.says(2, joinOf("kept", ""), "14")
+	c.says(2, syncOf("kept", "m", 1), "14 []")
+	c.says(2, commitOf("kept", 7), "14")
+	c.says(2, describeOf("kept"), "14 [] of 0")
+	c.says(2, &kmsg.LeaveGroupRequest{Group: "kept", MemberID: "m"}, "14")
+	c.says(2, &kmsg.OffsetDeleteRequest{Group: "kept"}, "14")
+	c.says(2, &kmsg.DeleteGroupsRequest{Groups: []string{"kept"}}, "14")
+	c.says(2, &kmsg.ListGroupsRequest{}, "14 with 0")
+	c.says(2, &kmsg.ConsumerGroupHeartbeatRequest{Group: "kept", MemberID: "m", MemberEpoch: 1, RebalanceTimeoutMillis: -1}, "14")
+	c.says(2, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"kept"}}, "14")
+	beat := &kmsg.HeartbeatRequest{Group: "kept", MemberID: "m"}
+	c.says(2, beat, "0")
+	c.brokers[3].resume()
+	c.comesToSay(2, offsetsOf("kept", false), "0 at 6")
+	c.says(2, beat, "25")
+}
+
+// G-057: the offsets partition falls below min.insync.replicas with a commit under way: join, sync and commit are answered
+// 15, a stable OffsetFetch 16, and nothing that was refused is visible, then or later.
+func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
+	t.Parallel()
+	c := coordinated(t, "min.insync.replicas=3")
+	member := c.join("syncing", "").MemberID
+	c.comesToSay(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+	underWay := c.commitWithout3()
+	c.brokers[3].kill()
+	c.until("the leader knows that broker 3 is out of sync", func() (bool, string) {
+		n := c.brokers[1].metric("stele_under_min_isr_partitions")
+		return n == "1", n
+	})
+	c.says(1, joinOf("new", ""), "15")
+	c.says(1, syncOf("syncing", member, 1), "15 []")
+	c.says(1, commitOf("kept", 7), "15")
+	c.says(1, offsetsOf("kept", true), "16")
+	if got := <-underWay; got != "15" {
+		t.Errorf("the commit that was under way: %s", got)
+	}
+	c.says(1, offsetsOf("kept", false), "0 at 5")
+	c.says(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+	c.brokers[3].start()
+	c.comesToSay(1, offsetsOf("kept", true), "0 at 6")
+	c.says(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+}

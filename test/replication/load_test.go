@@ -1,0 +1,213 @@
+package replication
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/consumer"
+)
+
+// load is clients that write and read t-0 all the while.
+type load struct {
+	*cluster
+	seeds            []string
+	writers, readers sync.WaitGroup
+	enough           atomic.Bool
+
+	mu   sync.Mutex
+	told map[int64]string   // what was acknowledged, by offset
+	seen []map[int64]string // what each reader has got
+}
+
+// load starts two idempotent producers, and a reader in each group; that of "" assigns itself the partition.
+func (c *cluster) load(groups ...string) *load {
+	l := &load{cluster: c, told: map[int64]string{}}
+	for _, b := range c.brokers {
+		l.seeds = append(l.seeds, b.addr)
+	}
+	c.t.Cleanup(func() { l.writers.Wait(); l.readers.Wait() })
+	l.startWriter("a")
+	l.startWriter("b")
+	for _, group := range groups {
+		l.startReader(group)
+	}
+	return l
+}
+
+func (l *load) startWriter(prefix string) {
+	client, err := kgo.NewClient(kgo.SeedBrokers(l.seeds...), kgo.MetadataMinAge(20*time.Millisecond), kgo.ProducerLinger(5*time.Millisecond),
+		kgo.ProduceRequestTimeout(time.Second), kgo.RequestTimeoutOverhead(time.Second), kgo.UnknownTopicRetries(-1),
+		kgo.RetryBackoffFn(func(int) time.Duration { return 50 * time.Millisecond }))
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	ctx := l.t.Context()
+	context.AfterFunc(ctx, client.Close)
+	l.writers.Go(func() {
+		for i := 0; !l.enough.Load(); i++ {
+			r := &kgo.Record{Topic: "t", Value: fmt.Append(nil, prefix, i)}
+			done := make(chan error, 1)
+			client.Produce(ctx, r, func(_ *kgo.Record, err error) { done <- err }) // ProduceSync would not linger
+			var err error
+			select {
+			case err = <-done:
+			case <-time.After(2 * patience):
+				err = context.DeadlineExceeded
+			}
+			if err != nil {
+				if ctx.Err() == nil {
+					l.t.Errorf("writing %s: %v", r.Value, err)
+				}
+				return
+			}
+			l.note(l.told, r.Offset, r.Value)
+		}
+	})
+}
+
+func (l *load) startReader(group string) {
+	seen, next, rebalanced := map[int64]string{}, int64(0), false
+	l.seen = append(l.seen, seen)
+	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.Earliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
+		OnReset: func(e consumer.ResetEvent) {
+			if e.Cause != consumer.CauseNoCommit {
+				l.t.Errorf("reader %q: %v", group, e)
+			}
+		}}
+	if group != "" {
+		o.GroupID, o.Topics, o.AutoCommitInterval, o.SessionTimeout = group, []string{"t"}, 100*time.Millisecond, 10*time.Second
+		o.OnAssigned = func(context.Context, []consumer.TopicPartition) { rebalanced = true }
+	}
+	reader, err := consumer.New(o)
+	if err == nil && group == "" {
+		err = reader.Assign(consumer.TopicPartition{Topic: "t"})
+	}
+	if err != nil {
+		l.t.Fatal(err)
+	}
+	ctx := l.t.Context()
+	l.readers.Go(func() {
+		defer reader.Close(ctx)
+		for r, err := range reader.Records(ctx) {
+			if err != nil {
+				if ctx.Err() == nil {
+					l.t.Errorf("reader %q: %v", group, err)
+				}
+				return
+			}
+			if r.Offset > next || r.Offset < next && !rebalanced {
+				l.t.Errorf("reader %q: offset %d where %d is next", group, r.Offset, next)
+			}
+			next, rebalanced = r.Offset+1, false
+			l.note(seen, r.Offset, r.Value)
+		}
+	})
+}
+
+func (l *load) note(in map[int64]string, offset int64, value []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if was, ok := in[offset]; ok && was != string(value) {
+		l.t.Errorf("offset %d was %s and is %s", offset, was, value)
+	}
+	in[offset] = string(value)
+}
+
+func (l *load) count(of map[int64]string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(of)
+}
+
+// written waits until ten more records are acknowledged.
+func (l *load) written() {
+	l.t.Helper()
+	want := l.count(l.told) + 10
+	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.told); return n >= want, fmt.Sprint(n, " of ", want) })
+}
+
+// consumed waits until each reader has as many records as are acknowledged now.
+func (l *load) consumed() {
+	l.t.Helper()
+	want := l.count(l.told)
+	for i, seen := range l.seen {
+		l.until(fmt.Sprintf("reader %d has caught up", i), func() (bool, string) { n := l.count(seen); return n >= want, fmt.Sprint(n, " of ", want) })
+	}
+}
+
+// census ends the writing: the brokers and the readers have just what was acknowledged, at the offsets that were told.
+func (l *load) census(brokers ...int32) {
+	l.t.Helper()
+	l.enough.Store(true)
+	l.writers.Wait()
+	if held := values(l.t, l.equal("t", int64(len(l.told)), brokers...)); !maps.Equal(held, l.told) {
+		l.t.Errorf("the log holds %v, acknowledged was %v", held, l.told)
+	}
+	l.consumed()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for i, seen := range l.seen {
+		if !maps.Equal(seen, l.told) {
+			l.t.Errorf("reader %d has got %v, acknowledged was %v", i, seen, l.told)
+		}
+	}
+}
+
+// E-070: a partition moves from brokers 1 and 2 to 2 and 3 under load: the leader epoch rises when 1 leaves, no record is
+// lost, and a consumer that reads along is told of no truncation.
+func TestE070_reassignment_under_load(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "broker.session.timeout.ms=300000")
+	c.create("t", []int32{1, 2})
+	before := c.led("t", 1, 1, 2)
+	l := c.load("")
+	l.written()
+	l.consumed()
+	if err := c.reassign("t", 2, 3); err != nil {
+		t.Fatal(err)
+	}
+	if after := c.led("t", 2, 2, 3); after.epoch <= before.epoch || !sameMembers(after.replicas, []int32{2, 3}) {
+		t.Errorf("before %+v, after %+v", before, after)
+	}
+	l.written()
+	l.census(2, 3)
+	if lines := c.brokers[2].lines("truncating"); len(lines) > 0 {
+		t.Errorf("something was cut: %v", lines)
+	}
+}
+
+// B-128: brokers are killed and paused under idempotent producers, a reader on its own and one in a group that commits by
+// itself: each value is there once, at the offset that was told, and no reader skips one or goes back without a rebalance.
+func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "broker.session.timeout.ms=3000", "min.insync.replicas=2")
+	c.create(offsetsTopic, []int32{1, 2, 3})
+	c.create("t", []int32{1, 2, 3})
+	l := c.load("", "g")
+	l.written()
+	for i := range rounds(2) {
+		l.consumed()
+		victim := c.brokers[c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 }).leader]
+		if i >= 2 {
+			victim = c.brokers[1+rand.Int32N(3)]
+		}
+		hurt, heal := victim.kill, victim.start
+		if i%2 == 1 {
+			hurt, heal = victim.pause, victim.resume
+		}
+		hurt()
+		l.written()
+		heal()
+		l.written()
+	}
+	l.census(1, 2, 3)
+}
