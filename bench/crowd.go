@@ -22,7 +22,7 @@ var crowdTopics = []string{"crowded-a", "crowded-b"}
 type crowd struct {
 	conns     chan *probe.Conn // those that are free
 	share     int              // partitions that each member is to have
-	satisfied atomic.Int64     // members that have it
+	satisfied atomic.Int64     // members that have it, and have said so
 
 	mu        sync.Mutex
 	latencies []time.Duration
@@ -105,7 +105,7 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 	req := &kmsg.ConsumerGroupHeartbeatRequest{
 		Version: 1, Group: group, MemberID: id, RebalanceTimeoutMillis: 300000, SubscribedTopicNames: crowdTopics, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
-	for owned := 0; ; {
+	for owned, counted := 0, false; ; {
 		select {
 		case <-ctx.Done():
 			return nil
@@ -117,18 +117,20 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 		}
 		req.MemberEpoch, req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.Topics = resp.MemberEpoch, -1, nil, nil
 		if wait = time.Duration(resp.HeartbeatIntervalMillis) * time.Millisecond; resp.Assignment == nil {
+			if owned == c.share && !counted {
+				c.satisfied.Add(1)
+				counted = true
+			}
 			continue
 		}
-		if owned == c.share {
+		if counted {
 			c.satisfied.Add(-1)
+			counted = false
 		}
 		owned, wait, req.Topics = 0, 0, []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		for _, t := range resp.Assignment.Topics {
 			owned += len(t.Partitions)
 			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: t.TopicID, Partitions: t.Partitions})
-		}
-		if owned == c.share {
-			c.satisfied.Add(1)
 		}
 	}
 }
