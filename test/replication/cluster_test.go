@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/bench/probe"
 	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it results are taken from the cache
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/test/reference"
@@ -412,21 +413,19 @@ func (c *cluster) produce(broker int32, topic string, acks int16, prefix string,
 		}
 	}
 	req := kmsg.NewPtrProduceRequest()
-	req.Acks, req.TimeoutMillis = acks, 3000
+	req.Version, req.Acks, req.TimeoutMillis = 12, acks, 10_000
 	t := kmsg.NewProduceRequestTopic()
 	t.Topic = topic
 	p := kmsg.NewProduceRequestTopicPartition()
 	p.Records = build.Bytes()
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-	defer cancel()
-	id, err := c.topicID(topic)
+	conn, err := probe.Dial(c.brokers[broker].addr, patience) // franz-go would put its own acks in the request
 	if err != nil {
 		return -1, err
 	}
-	req.Topics[0].TopicID = id
-	kresp, err := c.client.Broker(int(broker)).Request(ctx, req)
+	defer conn.Close()
+	kresp, err := conn.Request(req)
 	if err != nil {
 		return -1, err
 	}

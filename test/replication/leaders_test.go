@@ -77,8 +77,8 @@ func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
 	}
 }
 
-// E-047: what acks=all has acknowledged survives clean failovers in a random order, and is there once, at the offset that
-// was told.
+// E-047: what acks=all has acknowledged survives clean failovers in a random order, and is there, at the offset that
+// was told. Its producer retries without an id; that nothing is there twice is B-128.
 func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
