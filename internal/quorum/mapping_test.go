@@ -357,7 +357,10 @@ func TestRaftMappingProperty(t *testing.T) {
 					t.Fatal(err)
 				}
 			},
-			"": func(t *rapid.T) { m.check(t, s) },
+			"": func(t *rapid.T) {
+				m.commit = max(m.commit, s.state.commit) // a restart infers commits from changes of the membership
+				m.check(t, s)
+			},
 		})
 
 		// Another voter that is given the same entries, in other portions, has the same bytes at the same offsets.

@@ -31,7 +31,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 type state struct {
 	// self is whose disk this is. Somebody else's file is refused.
 	self Identity
-	// term, vote and commit are raft's hard state. commit may lag: losing its last rises is harmless.
+	// term, vote and commit are raft's hard state. commit may lag: losing its last rises is harmless, but for changes
+	// of the voters (see saveMembershipCommit and inferMembershipCommit).
 	term, vote, commit uint64
 	// base is where the log starts: the end of a snapshot, or of nothing at all.
 	base position

@@ -149,9 +149,34 @@ func (s *storage) load() error {
 	if s.runs.lastTerm() > s.state.term {
 		return fmt.Errorf("metadata log has entries of epoch %d, the quorum state is of epoch %d", s.runs.lastTerm(), s.state.term)
 	}
+	if err := s.inferMembershipCommit(); err != nil {
+		return err
+	}
 	// A process that was killed between writing or cutting and syncing left entries that a loss of power could still
 	// take, or bring back. Raft answers for what is here from now on.
 	return s.log.Flush()
+}
+
+// inferMembershipCommit raises the commit to the last change of the voters but one: no leader appends a change before the
+// one before it is committed. A crash between save and saveMembershipCommit leaves changes without their commit, and a
+// majority of the voters of two changes ago need have no voter in common with one of today's.
+func (s *storage) inferMembershipCommit() error {
+	index, lastChange := s.state.commit, s.state.commit
+	from, _ := s.runs.offset(index + 1)
+	return s.batches(from, s.runs.nextOffs, scanBytes, func(b record.Batch) (bool, error) {
+		index++
+		if !b.IsControl() {
+			return true, nil
+		}
+		e, err := decodeEntry(b, index)
+		if err != nil {
+			return false, err
+		}
+		if e.GetType() != pb.EntryNormal {
+			s.state.commit, lastChange = lastChange, index
+		}
+		return true, nil
+	})
 }
 
 func (s *storage) lost(endOffset int64, lastIndex uint64) error {

@@ -373,6 +373,49 @@ func TestNothingLeavesBeforeItIsDurable(t *testing.T) {
 	}
 }
 
+// A voter that dies after it has synced changes of the voters, and before it has written that they are committed, comes
+// back one change behind its log: two behind, it could be elected by a majority that has no voter in common with the
+// quorum's. The last change may still be replaced, whatever follows it.
+func TestRestartedVoterIsAtMostOneChangeBehind(t *testing.T) {
+	t.Parallel()
+	for changes := int32(1); changes <= 3; changes++ {
+		mem := vfs.NewMem()
+		self, voters := testVoter(2), testVoters(1, 2, 3)
+		formatTest(t, mem, self, voters)
+		s, err := openTest(mem, self)
+		if err != nil {
+			t.Fatal(err)
+		}
+		term := new(uint64(1))
+		var entries []*pb.Entry
+		for i := range changes {
+			added := testVoter(4 + i)
+			voters = append(voters, added)
+			c := &pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: new(raftIDOf(added))}}, Context: encodeVoters(voters)}
+			index := uint64(len(entries)) + 2
+			entries = append(entries,
+				&pb.Entry{Index: new(index), Term: term, Type: pb.EntryConfChangeV2.Enum(), Data: marshal(t, c)},
+				&pb.Entry{Index: new(index + 1), Term: term})
+		}
+		if err := s.save(&pb.HardState{Term: term, Commit: entries[len(entries)-1].Index}, entries); err != nil {
+			t.Fatal(err)
+		}
+		if s, err = openTest(mem.CrashClone(vfs.LoseUnsynced, 0), self); err != nil {
+			t.Fatal(err)
+		}
+		n, err := newNode(s, nodeConfig{electionTicks: 5, heartbeatTicks: 1, maxMessage: 512, logger: quiet})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := n.drain(follower{moved: func() {}, applied: func(committed) error { return nil }}); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := len(n.membership.GetVoters()), len(voters)-1; got != want {
+			t.Errorf("with %d changes in its log it counts votes among %d voters, want %d", changes, got, want)
+		}
+	}
+}
+
 // attachSnapshots adds the snapshot's file to the messages that bring one, as a transport does for their receiver.
 func attachSnapshots(s *storage, messages []*pb.Message) error {
 	for _, m := range messages {
