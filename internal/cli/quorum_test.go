@@ -382,6 +382,33 @@ func TestDynamicQuorum(t *testing.T) {
 	}
 }
 
+// A controller that founded a quorum of its own under the same cluster id is not added: its log is another. Emptied as the
+// refusal says, it is.
+func TestFounderOfAnotherQuorumIsRefused(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	addr := func(i int) string { return fmt.Sprintf("127.0.0.1:%d", tr.ports[i]) }
+	dynamic := func(server int) []string {
+		return []string{"controller.quorum.voters=", "controller.quorum.bootstrap.servers=" + addr(server)}
+	}
+	for i := 1; i <= 2; i++ {
+		ok(t, "", "storage", "format", "--standalone", "--set", "cluster.id=trio", "--set", fmt.Sprint("node.id=", i),
+			"--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://"+addr(i), "--data-dir", tr.dataDir(i))
+		tr.startWith(dynamic(i), i)
+	}
+	first := tr.nodes[1]
+	r := runAt(first.server.Addr("PLAINTEXT").String(), "", "cluster", "voters", "add", addr(2))
+	if r.status != 1 || !strings.Contains(r.err, "INVALID_REQUEST") || !strings.Contains(r.err, "empty metadata directory") {
+		t.Fatalf("status %d: %s%s", r.status, r.out, r.err)
+	}
+	tr.stop(2)
+	if err := os.RemoveAll(tr.dataDir(2)); err != nil {
+		t.Fatal(err)
+	}
+	tr.startWith(dynamic(1), 2)
+	tr.ok("cluster", "voters", "add", addr(2))
+}
+
 // A controller on the copy of a running voter's disk does not start.
 func TestCopiedVoterIsRefused(t *testing.T) {
 	t.Parallel()

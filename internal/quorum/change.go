@@ -18,6 +18,8 @@ var (
 	ErrVoterNotFound = errors.New("there is no such voter")
 	// ErrVoterUnreachable: who is to be a voter does not answer, so the quorum could stand still if it were.
 	ErrVoterUnreachable = errors.New("the new voter is not reached")
+	// ErrOtherQuorum: who is to be a voter has a metadata log that is not known to be this quorum's.
+	ErrOtherQuorum = errors.New("the new voter belongs to another quorum")
 	// ErrChangePending: another change of the membership is under way.
 	ErrChangePending = errors.New("another change of the voters is under way")
 	// ErrLastVoter: a quorum has at least one voter.

@@ -164,10 +164,10 @@ func (m *Mesh) LeaderAddress(s *Status) string {
 }
 
 // Reach asks whether v's controller runs at its endpoints, with v's directory, in this cluster: a quorum must not be given
-// a voter that is not there. Its error is ErrVoterUnreachable.
+// a voter that is not there. Its error is ErrVoterUnreachable, or ErrOtherQuorum. The mesh is attached.
 func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	m.mu.Lock()
-	addr := m.address(v)
+	addr, host := m.address(v), m.host
 	m.mu.Unlock()
 	if addr == "" {
 		return fmt.Errorf("%w: it names no listener among %v", ErrVoterUnreachable, m.o.Listeners)
@@ -179,7 +179,24 @@ func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrVoterUnreachable, err)
 	}
-	return nil
+	return checkSameQuorum(host.Status(), resp.Voters)
+}
+
+// checkSameQuorum refuses a controller that states voters, none of which is one here. Raft takes entries of one index and
+// term for the same, so it would splice this log onto that of a quorum founded apart. One that waits for its first vote
+// states none; one that was removed so long ago that all voters are others cannot be told from a stranger.
+func checkSameQuorum(ours *Status, stated []byte) error {
+	if len(stated) == 0 {
+		return nil
+	}
+	theirs, err := decodeVoters(stated)
+	if err != nil {
+		return fmt.Errorf("%w: the voters it states: %w", ErrVoterUnreachable, err)
+	}
+	if len(theirs) == 0 || slices.ContainsFunc(theirs, ours.votes) {
+		return nil
+	}
+	return fmt.Errorf("%w: none of its voters (%s) is one here; if what it holds is not needed, start it with an empty metadata directory, not formatted with --standalone, and add it again", ErrOtherQuorum, members(theirs))
 }
 
 // CheckNoTwin fails if another process answers with this node's ids where the quorum looks for this voter: one of the two

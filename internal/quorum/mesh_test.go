@@ -2,6 +2,7 @@ package quorum
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"slices"
@@ -40,4 +41,26 @@ func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
 		}
 		tc.network.setCut(id, false)
 	})
+}
+
+// Only a controller whose voters are all strangers, by node and directory, is taken for one of another quorum.
+func TestWhoIsOfAnotherQuorum(t *testing.T) {
+	t.Parallel()
+	namesake := testVoter(1)
+	namesake.VoterDirectoryID[1]++
+	for _, c := range []struct {
+		name   string
+		stated []byte
+		want   error
+	}{
+		{"has not heard of the others", nil, nil},
+		{"waits for a vote", encodeVoters(nil), nil},
+		{"was removed, and lags", encodeVoters(testVoters(2, 3, 4)), nil},
+		{"founded its own", encodeVoters(testVoters(3)), ErrOtherQuorum},
+		{"knows a node by another directory", encodeVoters([]Voter{namesake, testVoter(3)}), ErrOtherQuorum},
+	} {
+		if err := checkSameQuorum(&Status{Voters: testVoters(1, 2)}, c.stated); !errors.Is(err, c.want) {
+			t.Errorf("one that %s: %v, want %v", c.name, err, c.want)
+		}
+	}
 }

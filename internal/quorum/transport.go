@@ -31,9 +31,9 @@ func (h *Host) Admit(peer Identity, messages ...*pb.Message) error {
 // Admit is Host.Admit.
 func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	voters := c.board.get().Voters
-	// A leader or candidate that addresses this voter by its directory is of this quorum, and may have been added while
-	// this one was away: only from such a peer can it learn so. Whose votes count is still decided by the voters known
-	// here, and an emptied disk neither leads nor stands for election.
+	// A leader or candidate that addresses this voter by its directory is of this quorum (Mesh.Reach keeps another from
+	// adding it), and may have been added while this one was away: only from such a peer can it learn so. Whose votes count
+	// is still decided by the voters known here, and an emptied disk neither leads nor stands for election.
 	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool { return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType()) })
 	if (len(voters) == 0 || leadsOrStands) && peer.ClusterID == c.o.Identity.ClusterID {
 		return nil

@@ -144,6 +144,7 @@ var sentinels = []struct {
 	{quorum.ErrDuplicateVoter, kerr.DuplicateVoter},
 	{quorum.ErrVoterNotFound, kerr.VoterNotFound},
 	{quorum.ErrVoterUnreachable, kerr.RequestTimedOut},
+	{quorum.ErrOtherQuorum, kerr.InvalidRequest},
 	{quorum.ErrChangePending, kerr.RequestTimedOut},
 	{quorum.ErrLastVoter, kerr.VoterNotFound},
 	{context.DeadlineExceeded, kerr.RequestTimedOut},
