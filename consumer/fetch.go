@@ -52,9 +52,10 @@ func (c *Consumer) drop(p *partition) {
 
 // fetcher fetches from one node, one request at a time, in a session.
 type fetcher struct {
-	node    int32
-	wake    chan struct{}
-	session session
+	node     int32
+	wake     chan struct{}
+	session  session
+	answered time.Time // when the last fetch ended
 }
 
 // session is a fetch session (KIP-227): the broker knows the partitions, and only what changes is sent.
@@ -99,17 +100,18 @@ func (c *Consumer) dispatch(now time.Time) {
 func (c *Consumer) fetchFrom(f *fetcher) {
 	for c.ctx.Err() == nil {
 		c.mu.Lock()
-		tags := c.fetchable(f.node, time.Now())
-		var req *kmsg.FetchRequest
-		if len(tags) > 0 {
-			req = c.fetchRequest(f, tags)
-		}
+		req, tags, pause := c.nextFetch(f, time.Now())
 		c.mu.Unlock()
 		if req == nil {
+			var due <-chan time.Time
+			if pause > 0 {
+				due = time.After(pause)
+			}
 			select {
 			case <-c.ctx.Done():
 				return
 			case <-f.wake:
+			case <-due:
 			}
 			continue
 		}
@@ -118,15 +120,33 @@ func (c *Consumer) fetchFrom(f *fetcher) {
 			return
 		}
 		c.fetched(f, tags, resp, err)
+		f.answered = time.Now()
 	}
 }
 
-// fetchable is what is to be fetched from a node.
-func (c *Consumer) fetchable(node int32, now time.Time) map[TopicPartition]fetchTag {
-	if c.buffered >= int64(c.o.FetchMaxBytes) {
-		return nil
+// nextFetch is the request to send now. Without one, pause is how long one is held back, 0 if there is nothing to fetch.
+func (c *Consumer) nextFetch(f *fetcher, now time.Time) (req *kmsg.FetchRequest, tags map[TopicPartition]fetchTag, pause time.Duration) {
+	tags, behind := c.fetchable(f.node, now)
+	if len(tags) == 0 {
+		return nil, nil, 0
 	}
-	tags := map[TopicPartition]fetchTag{}
+	if !behind {
+		return c.fetchRequest(f, tags, c.o.FetchMaxWait), tags, 0
+	}
+	// A fetch for the other partitions alone may wait at the broker long after the full one has run dry. So it waits here,
+	// where a Poll that makes room ends the wait.
+	if pause = f.answered.Add(c.o.FetchMaxWait).Sub(now); pause > 0 {
+		return nil, nil, pause
+	}
+	return c.fetchRequest(f, tags, 0), tags, 0
+}
+
+// fetchable is what is to be fetched from a node; behind says that a partition is left out because its buffer is full.
+func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition]fetchTag, behind bool) {
+	if c.buffered >= int64(c.o.FetchMaxBytes) {
+		return nil, true
+	}
+	tags = map[TopicPartition]fetchTag{}
 	for _, tp := range c.turn {
 		p := c.parts[tp]
 		tag, ok := p.m.fetchable(now)
@@ -134,17 +154,16 @@ func (c *Consumer) fetchable(node int32, now time.Time) map[TopicPartition]fetch
 			continue
 		}
 		if p.bytes >= int64(c.o.MaxPartitionFetchBytes) {
-			// The program is behind. A fetch for the other partitions alone may wait at the broker for FetchMaxWait,
-			// long after this one has run dry.
-			return nil
+			behind = true
+			continue
 		}
 		tags[tp] = tag
 	}
-	return tags
+	return tags, behind
 }
 
 // fetchRequest asks for what differs from what the session knows.
-func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag) *kmsg.FetchRequest {
+func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wait time.Duration) *kmsg.FetchRequest {
 	ids := true
 	for tp := range tags {
 		ids = ids && c.parts[tp].m.id != [16]byte{}
@@ -165,7 +184,7 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag) *k
 	}
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
-	req.MaxWaitMillis = int32(c.o.FetchMaxWait.Milliseconds())
+	req.MaxWaitMillis = int32(wait.Milliseconds())
 	req.MinBytes, req.MaxBytes = c.o.FetchMinBytes, c.o.FetchMaxBytes
 	req.IsolationLevel = int8(c.o.Isolation)
 	req.Rack = c.o.ClientRack

@@ -95,7 +95,8 @@ type Options struct {
 	// many bytes that Poll has not taken. A first batch that is larger comes all the same. Default 50 MiB:
 	// fetch.max.bytes.
 	FetchMaxBytes int32
-	// MaxPartitionFetchBytes is the same for one partition. Default 1 MiB: max.partition.fetch.bytes.
+	// MaxPartitionFetchBytes is the same for one partition. While one has as many, the others of its broker are fetched
+	// once in FetchMaxWait. Default 1 MiB: max.partition.fetch.bytes.
 	MaxPartitionFetchBytes int32
 	// MaxPollRecords bounds what one Poll returns. Default 500, as in Kafka; a loop over Batches is faster with more:
 	// max.poll.records.

@@ -234,10 +234,9 @@ func TestWhatNobodyIsShownIsPassed(t *testing.T) {
 	}
 }
 
-func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
-	// While one partition's buffer is full no fetch goes out for an idle one alone: it would wait at the broker.
-	// Pausing the full one lets the other be fetched.
-	t.Parallel()
+// backlogged reads two partitions of one broker: the buffer of tp0 is full, the other has no records.
+func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
+	t.Helper()
 	s := script(t, 1)
 	s.set(func() {
 		s.logs[0].elect(1, 5, []reign{{5, 0}}, 300)
@@ -252,13 +251,44 @@ func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
 	if _, err := r.Position(t.Context(), idle); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a full buffer, and nothing to fetch", func() bool {
+	eventually(t, "a full buffer", func() bool {
 		r.Consumer.mu.Lock()
 		defer r.Consumer.mu.Unlock()
 		_, ready := r.parts[idle].m.fetchable(time.Now())
-		return ready && r.parts[tp0].bytes > 0 && len(r.fetchable(1, time.Now())) == 0
+		return ready && r.parts[tp0].bytes > 0
 	})
+	return s, r, idle
+}
+
+func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
+	// While one partition's buffer is full an idle one is fetched once in FetchMaxWait, and that does not wait at the broker.
+	// Pausing the full one lets the other be fetched as ever.
+	t.Parallel()
+	s, r, idle := backlogged(t)
+	now, wait := time.Now(), r.o.FetchMaxWait
+	f := &fetcher{node: 1, answered: now}
+	r.Consumer.mu.Lock()
+	if req, _, pause := r.nextFetch(f, now); req != nil || pause != wait {
+		t.Errorf("right after a fetch: %+v, a pause of %v", req, pause)
+	}
+	req, tags, _ := r.nextFetch(f, now.Add(wait))
+	if _, asked := tags[idle]; !asked || len(tags) != 1 || req.MaxWaitMillis != 0 {
+		t.Errorf("after FetchMaxWait: %+v", req)
+	}
+	r.Consumer.mu.Unlock()
 	r.Pause(tp0)
 	s.set(func() { s.logs[1].elect(1, 5, []reign{{5, 0}}, 10) })
 	r.upTo(10)
+}
+
+func TestABackloggedPartitionDoesNotHoldUpAQuietOne(t *testing.T) {
+	// The program takes nothing of a full buffer. What comes to another partition of that broker is fetched all the same.
+	t.Parallel()
+	s, r, quiet := backlogged(t)
+	s.set(func() { s.logs[1].elect(1, 5, []reign{{5, 0}}, 1) })
+	eventually(t, "the quiet partition's record", func() bool {
+		r.Consumer.mu.Lock()
+		defer r.Consumer.mu.Unlock()
+		return r.parts[quiet].bytes > 0
+	})
 }
