@@ -713,10 +713,8 @@ func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) erro
 	if off := ld.failure(); off != nil {
 		return nil
 	}
-	for _, save := range []func(*logDir) error{d.savePositions, d.saveCleanedTo} {
-		if err := save(ld); err != nil {
-			errs = append(errs, err)
-		}
+	if err := d.savePositions(ld); err != nil {
+		errs = append(errs, err)
 	}
 	d.mu.Lock()
 	complete := d.loaded || ld.clean

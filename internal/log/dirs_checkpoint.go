@@ -26,7 +26,7 @@ func parseCleanShutdown(data []byte) int64 {
 	return *m.BrokerEpoch
 }
 
-// CheckpointPositions writes recovery points, log starts and high watermarks of every online directory, where they have changed.
+// CheckpointPositions writes all checkpoints of every online directory, where they have changed.
 func (d *Dirs) CheckpointPositions() error {
 	return d.eachOnline(d.savePositions)
 }
@@ -53,6 +53,11 @@ func (d *Dirs) writeHighWatermarks(ld *logDir) error {
 func (d *Dirs) saveCleanedTo(ld *logDir) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
+	return d.writeCleanedTo(ld)
+}
+
+// writeCleanedTo does so. writeMu is held.
+func (d *Dirs) writeCleanedTo(ld *logDir) error {
 	return d.saveCheckpoint(ld, CleanerCheckpoint, &ld.cleanedTo, func(l *Log) (int64, bool) {
 		offset := l.cleanedTo.Load()
 		return offset, offset > 0
@@ -102,6 +107,9 @@ func (d *Dirs) writePositions(ld *logDir) error {
 		return err
 	}
 	if err := d.writeHighWatermarks(ld); err != nil {
+		return err
+	}
+	if err := d.writeCleanedTo(ld); err != nil {
 		return err
 	}
 	return d.saveCheckpoint(ld, RecoveryPointCheckpoint, &ld.recoveryPoints, func(l *Log) (int64, bool) {

@@ -688,3 +688,28 @@ func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
 		t.Errorf("%v %v", p, err)
 	}
 }
+
+// A log goes back below the cleaner's checkpoint, and other records take those offsets. After a kill they do not pass for
+// compacted: a tombstone among them would expire without having removed the values before it.
+func TestACheckpointDoesNotCleanOtherRecords(t *testing.T) {
+	for name, goBack := range map[string]func(*broker, *Log) error{
+		"truncation": func(_ *broker, l *Log) error { return l.TruncateTo(0, "test") },
+		"start over": func(_ *broker, l *Log) error { return l.TruncateFullyAndStartAt(0, "test") },
+		"recovery":   func(b *broker, _ *Log) error { b.kill(vfs.LoseUnsynced).start(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBroker(t, "/d1").start()
+			l := b.create("t", 0, Config{})
+			b.produce("t", 0, 5)
+			l.cleanedTo.Store(4)
+			if err := errors.Join(b.dirs.saveCleanedTo(b.dirs.dirOf(l)), goBack(b, l)); err != nil {
+				t.Fatal(err)
+			}
+			b.produce("t", 0, 5)
+			defer b.kill(vfs.LoseNothing).start().stop()
+			if d, _, err := b.dirs.Logs()[0].Dirtiness(b.now); err != nil || d.FirstDirty != 0 {
+				t.Errorf("%+v, %v", d, err)
+			}
+		})
+	}
+}

@@ -47,7 +47,7 @@ type Options struct {
 	OnEvent func(Event)
 	// OnOffline hears once that the log's directory must go offline.
 	OnOffline func(*StorageError)
-	// SavePositions makes the recovery points, log starts and high watermarks of the directory durable. It is called when the
+	// SavePositions makes the checkpoints of the directory durable. It is called when the
 	// end went below one of them or the log start was raised, before anything builds on it, with the log locked.
 	SavePositions func() error
 	// Producers counts what this log remembers together with others; nil: nobody does, and there is no limit.
@@ -103,7 +103,7 @@ type Log struct {
 	producerCount     atomic.Int32     // len of producers, for readers
 	oldestTxn         atomic.Int64     // when the producer of the open transaction that is silent for longest was last heard of, ms; 0: none is open
 	snapshotAt        int64            // offset of the newest producer snapshot, -1: none
-	positionsUnsaved  bool             // recovery point, log start or high watermark must be in the checkpoints before the next append
+	positionsUnsaved  bool             // the checkpoints must be written before the next append
 	loadStart         int64            // the log start while the log is being loaded
 	foundUnsynced     bool             // a killed process left the files like this: its last truncation may not be on disk
 	// dirChanges counts what was done to the names in the directory, and dirSynced is how much of that is durable: a

@@ -698,8 +698,12 @@ func (d *loader) decideBounds() error {
 	if err := d.coverEpochs(); err != nil {
 		return err
 	}
-	// What is appended in the place of records that are gone must not pass for synced, nor for committed.
+	// What is appended in the place of records that are gone must not pass for synced, committed or compacted.
 	l.positionsUnsaved = point < l.o.RecoveryPoint || l.leo < l.o.HighWatermark
+	if l.leo < l.o.CleanedTo {
+		l.cleanedTo.Store(-1)
+		l.positionsUnsaved = true
+	}
 	if c := l.epochs.TruncateFromEnd(l.leo).TruncateFromStart(l.logStart); !c.Equal(l.epochs) {
 		l.epochs, l.epochsStale = c, true
 	}

@@ -82,7 +82,11 @@ func (l *Log) cutAt(offset int64) error {
 	if err := l.retireSegments(l.list.segs[i+1:], true); err != nil {
 		return err
 	}
-	l.cleanedTo.Store(min(l.cleanedTo.Load(), seg.base))
+	if l.cleanedTo.Load() > seg.base {
+		// With the one of the checkpoint the next start would take whatever is appended from here on for compacted.
+		l.cleanedTo.Store(seg.base)
+		l.positionsUnsaved = true
+	}
 	kept := slices.Clip(slices.Clone(l.list.segs[:i]))
 	if err := l.replaceTail(kept, seg, st, first); err != nil {
 		return err
@@ -247,7 +251,7 @@ func (l *Log) afterCut() error {
 	return ifNotFull(l.savePositionsDue())
 }
 
-// savePositionsDue makes a lowered recovery point or high watermark or a raised log start durable, if one has not been yet. Nothing is
+// savePositionsDue makes a lowered checkpoint or a raised log start durable, if one has not been yet. Nothing is
 // appended before that has succeeded: a truncation on a full disk may leave it to the next append.
 func (l *Log) savePositionsDue() error {
 	if !l.positionsUnsaved {
