@@ -124,7 +124,7 @@ func (d *Dirs) Futures() []*Log {
 
 // everyLog are the logs and the copies.
 func (d *Dirs) everyLog() []*Log {
-	logs, futures := d.Logs(), d.Futures()
+	futures, logs := d.Futures(), d.Logs() // in this order a copy that is promoted in between is not missed
 	if len(futures) == 0 {
 		return logs
 	}
@@ -189,6 +189,13 @@ func (d *Dirs) Promote(tp TopicPartition, install func(*Log)) error {
 	if !ok || !live {
 		return fmt.Errorf("promote the copy of %s: %w", tp, ErrClosed)
 	}
+	// The copy stays listed, though closed, until it is the log or has failed: a checkpoint that is written meanwhile would
+	// lose its log start.
+	defer func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		delete(d.futures, tp)
+	}()
 	to, from := d.dirOf(copied), d.dirOf(old)
 	v := old.View()
 	hw := v.HighWatermark
@@ -220,9 +227,6 @@ func (d *Dirs) Promote(tp TopicPartition, install func(*Log)) error {
 
 // underLiveName closes the copy, renames it, and opens it again, still marked. On an error it is gone.
 func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int64, old *Log) (*Log, error) {
-	d.mu.Lock()
-	delete(d.futures, tp)
-	d.mu.Unlock()
 	dir := copied.Dir()
 	failed := func(op string, err error) error {
 		copied.letGo()
@@ -274,6 +278,9 @@ func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int6
 	if err != nil {
 		return nil, failed("open the copy of "+tp.String(), err)
 	}
+	old.mu.Lock()
+	l.producers.keepBatches(&old.producers) // the snapshot has each producer's last batch, and five may be sent again
+	old.mu.Unlock()
 	l.SetHighWatermark(hw)
 	return l, nil
 }

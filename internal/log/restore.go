@@ -21,7 +21,7 @@ func (l *Log) restoreProducers(upTo int64) error {
 	return nil
 }
 
-// keepBatches takes from the state before a cut the batches that are still in the log. A snapshot has only each
+// keepBatches takes from the state before a cut or a move the batches that are still in the log. A snapshot has only each
 // producer's last one, and a follower that has just cut its log may be the next leader, to whom all five are sent again.
 func (p *producers) keepBatches(before *producers) {
 	for id, st := range p.byID {

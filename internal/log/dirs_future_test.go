@@ -1,0 +1,71 @@
+package log
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// move copies l to the directory at path, and returns the log that has taken its place.
+func (b *broker) move(l *Log, path string) (moved *Log) {
+	b.t.Helper()
+	v := l.View()
+	defer v.Release()
+	copied := must(b.dirs.CreateFuture(l.tp(), path, 0))
+	for _, one := range readAll(b.t, v) {
+		must(copied.AppendAsFollower(one, 0))
+	}
+	copied.SetHighWatermark(v.HighWatermark)
+	if err := copied.AdvanceLogStart(v.LogStartOffset, "test"); err != nil {
+		b.t.Fatal(err)
+	}
+	if err := b.dirs.Promote(l.tp(), func(l *Log) { moved = l }); err != nil {
+		b.t.Fatal(err)
+	}
+	return moved
+}
+
+// P11: all five batches that a producer may have on their way are recognised after a move, not only the last.
+func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
+	b := newBroker(t, "/d1", "/d2").start()
+	defer b.stop()
+	l := b.create("t", 0, Config{})
+	for seq := range int32(rememberedBatches) {
+		must(l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}))
+	}
+	l = b.move(l, "/d2")
+	for seq := range int32(rememberedBatches) {
+		if info, err := l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}); err != nil || !info.Duplicate || info.BaseOffset != int64(seq) {
+			t.Errorf("sequence %d: duplicate %t at %d, %v", seq, info.Duplicate, info.BaseOffset, err)
+		}
+	}
+}
+
+// The checkpoints are written while a copy takes its log's place: records that were deleted do not come back with a kill.
+func TestACheckpointDuringAPromotionKeepsTheLogStart(t *testing.T) {
+	b := newBroker(t, "/d1", "/d2")
+	fault := vfs.NewFault(b.mem)
+	fault.Watch(func(op vfs.Operation) *vfs.Failure {
+		if op.Kind == vfs.OpRename && (strings.HasSuffix(op.Name, futureSuffix) || op.Name == "/d2/t-0") {
+			if err := b.dirs.CheckpointPositions(); err != nil {
+				t.Error(err)
+			}
+		}
+		return nil
+	})
+	b.fs = fault
+	l := b.start().create("t", 0, Config{})
+	must(l.AppendAsLeader(batch(5, 10, ts0), 0, AppendOptions{}))
+	l.SetHighWatermark(5)
+	if err := l.AdvanceLogStart(3, "test"); err != nil {
+		t.Fatal(err)
+	}
+	b.move(l, "/d2")
+	defer b.kill(vfs.LoseNothing).start().stop()
+	v := b.dirs.Logs()[0].View()
+	defer v.Release()
+	if v.LogStartOffset != 3 || v.HighWatermark != 5 {
+		t.Errorf("log start %d, high watermark %d", v.LogStartOffset, v.HighWatermark)
+	}
+}
