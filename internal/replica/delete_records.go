@@ -110,9 +110,7 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 		return 0, &OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart,
 			LogEnd: pos.HighWatermark, LastFetchedEpoch: NoEpoch, LatestEpoch: NoEpoch, HighWatermarkBound: true}
 	}
-	if offset <= pos.LogStart {
-		return offset, nil
-	}
+	// Also when the log start is there already: an earlier try may have moved it, and found no room to make that durable.
 	p.roleMu.RLock()
 	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
 	p.roleMu.RUnlock()
