@@ -411,7 +411,9 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 		m.cleaner.SetOptions(m.o.Cleaner(img))
 	}
 	m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
+		p.roleMu.RLock() // or a copy that is just taking the log's place would keep the old settings
 		p.log().SetConfig(c.Log)
+		p.roleMu.RUnlock()
 		p.setMinISR(c.MinISR)
 		p.setThrottled(c)
 	})

@@ -112,6 +112,10 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	}
 	// Also when the log start is there already: an earlier try may have moved it, and found no room to make that durable.
 	p.roleMu.RLock()
+	if now := p.role.Load(); now.LeadingSince != role.LeadingSince {
+		p.roleMu.RUnlock()
+		return 0, now.notLeader() // other records may be below that offset by now
+	}
 	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
 	p.roleMu.RUnlock()
 	if err != nil {
