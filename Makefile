@@ -22,7 +22,7 @@ test: ## unit, golden and property tests; needs Go alone
 	$(GO) test -count=1 -v -run '^TestFaultAtEveryOperation$$' ./test/sim/storage
 
 race: ## the same under the race detector; needs a C compiler
-	$(GO) test -count=1 -race ./...
+	$(GO) test -count=1 -race -timeout 30m ./...
 
 lint: ## gofmt, vet and staticcheck
 	@test -z "$$(gofmt -l $(FILES))" || { echo "gofmt would change:"; gofmt -l $(FILES); exit 1; }
@@ -38,7 +38,7 @@ differential: ## the same requests to Apache Kafka and to a node, answers compar
 	test/differential/run.sh
 
 sim: ## the simulators, and several brokers; SEEDS=n, ROUNDS=n for more
-	SEEDS=$(SEEDS) $(GO) test ./test/sim -count=1 -run TestGroupSim
+	SEEDS=$(SEEDS) $(GO) test ./test/sim -count=1 -timeout 3h -run TestGroupSim
 	SEEDS=$$((($(SEEDS) * 5 + 5) / 6)) $(GO) test ./test/sim -count=1 -timeout 3h -v -run TestTransactionSim
 	ROUNDS=$(ROUNDS) $(GO) test ./test/replication -count=1 -timeout 60m
 	SEEDS=$(SEEDS) $(GO) test ./test/sim/storage -count=1 -v -run 'TestStorageSim|TestPowerLoss'

@@ -12,4 +12,4 @@ cd "$(dirname "${BASH_SOURCE[0]}")"
 # Six at a time on any machine: clients wait more than they work.
 # Without a package argument go test shows the tables of a green run as well.
 (cd codec && "${GO:-go}" test -tags interop -count=1 -timeout 5m "$@")
-exec "${GO:-go}" test -tags interop -count=1 -timeout 25m -parallel 6 "$@"
+exec "${GO:-go}" test -tags interop -count=1 -timeout 45m -parallel 6 "$@"

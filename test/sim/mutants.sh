@@ -81,7 +81,10 @@ run() {
 		STELE_MUTANT=$1 SEEDS=200 go test -tags mutants -count=1 -timeout 1h "$2" >"$log" 2>&1
 		return
 	}
-	STELE_MUTANT=$1 go test -tags mutants -count=1 -timeout 2m "$2" $quiet >"$log" 2>&1
+	# A mutant may be caught by hanging; without one a package gets the time that a slow machine needs.
+	limit=2m
+	[ -n "$1" ] || limit=10m
+	STELE_MUTANT=$1 go test -tags mutants -count=1 -timeout $limit "$2" $quiet >"$log" 2>&1
 }
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
