@@ -6,10 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -44,8 +46,18 @@ func (d *driver) ride(ctx context.Context) (rider, error) {
 	return r, err
 }
 
+// dialPatiently reports a refused connection as a closed one, which franz-go retries. Else it gives up a heartbeat, and with
+// it the session, when it happens to ask a dead node for the coordinator twice in a row: as a broker, and as its seed.
+func dialPatiently(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		err = &net.OpError{Op: "dial", Net: network, Err: net.ErrClosed}
+	}
+	return conn, err
+}
+
 func (f franz) ride(ctx context.Context) (rider, error) {
-	m, err := f.join(ctx, f.name(), f.name(), "classic")
+	m, err := f.joinWith(f.name(), f.name(), "classic", kgo.Dialer(dialPatiently))
 	if err != nil {
 		return rider{}, err
 	}
@@ -176,7 +188,8 @@ func (x *ride) restart(n *stele) {
 
 // TestClientsRideThrough: producers and groups of Java, librdkafka and franz-go, with their default retries, work through a
 // rolling restart, elections, a kill -9, and reassignments that take every partition off a broker and back, those of the
-// coordinators too. None sees an error, and every group gets every record once, in order.
+// coordinators too. None sees an error, and every group gets every record once, in order. See dialPatiently for the
+// one exception to the defaults.
 func TestClientsRideThrough(t *testing.T) {
 	if onKafka() {
 		t.Skip("three nodes of Stele")
