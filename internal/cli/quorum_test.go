@@ -119,6 +119,14 @@ func (tr *trio) stop(i int) {
 	delete(tr.nodes, i)
 }
 
+// awaitFenced waits until no broker that runs sends clients to one that was stopped.
+func (tr *trio) awaitFenced(id int32) {
+	tr.t.Helper()
+	for i, n := range tr.nodes {
+		until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool { b, _ := n.broker.Image().Broker(id); return b.Fenced })
+	}
+}
+
 func (tr *trio) stopAll() {
 	var wg sync.WaitGroup
 	for _, n := range tr.nodes {
@@ -368,6 +376,7 @@ func TestDynamicQuorum(t *testing.T) {
 		<-status.Changed()
 	}
 	tr.stop(1)
+	tr.awaitFenced(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
 	for _, command := range []string{"topic describe kept", "events --warnings"} {
 		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(tr.ok(strings.Fields(command)...), "acks=all are refused"); {

@@ -217,9 +217,7 @@ func TestReassignGoals(t *testing.T) {
 			return len(leaders) == 3
 		})
 		m.stop(3)
-		until(t, "both know that broker 3 is gone", func() bool {
-			return !slices.ContainsFunc([]int{1, 2}, func(i int) bool { b, _ := m.nodes[i].broker.Image().Broker(3); return !b.Fenced })
-		})
+		m.awaitFenced(3)
 		carryOut("--drain", "3", "--replication-factor", "2")
 	})
 }
