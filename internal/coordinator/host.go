@@ -379,5 +379,5 @@ func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *me
 		h.Resigned(id, -1)
 		return
 	}
-	h.Elected(id, state.LeaderEpoch, replicaPartition{hosted})
+	h.Elected(id, state.LeaderEpoch, replicaPartition{hosted, state.LeaderEpoch})
 }

@@ -17,7 +17,7 @@ type Partition interface {
 	// Scan calls fn with every batch from the log start to the log end, and
 	// returns that end.
 	Scan(fn func(record.Batch) error) (end int64, err error)
-	// HighWatermark is the present high watermark.
+	// HighWatermark is the present high watermark, and -1 once the leadership has ended.
 	HighWatermark() int64
 	// Watch calls wake, from any goroutine and without blocking it, whenever the
 	// high watermark may have moved or the leadership ended, until stop is called.

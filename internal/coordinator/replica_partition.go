@@ -9,7 +9,10 @@ import (
 )
 
 // replicaPartition is a partition of an internal topic on this broker.
-type replicaPartition struct{ p *replica.Partition }
+type replicaPartition struct {
+	p     *replica.Partition
+	epoch int32 // in which its shard was elected
+}
 
 func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expectedEnd int64, opts AppendOptions) error {
 	guard, _ := opts.Guard.(replica.TxnGuard)
@@ -70,7 +73,7 @@ func (r replicaPartition) Scan(fn func(record.Batch) error) (int64, error) {
 	}
 }
 
-func (r replicaPartition) HighWatermark() int64 { return r.p.Positions().HighWatermark }
+func (r replicaPartition) HighWatermark() int64 { return r.p.HighWatermarkAsLeader(r.epoch) }
 
 func (r replicaPartition) Watch(wake func()) func() {
 	return r.p.WatchHighWatermark(func(int64) { wake() })

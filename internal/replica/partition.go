@@ -75,6 +75,17 @@ func (p *Partition) Positions() Positions {
 	return positionsOf(v)
 }
 
+// HighWatermarkAsLeader is the high watermark if this broker has led without a break since leaderEpoch, else NoOffset: a
+// follower's may have passed other records than those that were appended then.
+func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
+	role, v := p.roleAndView()
+	defer v.Release()
+	if role.Kind != RoleLeader || leaderEpoch < role.LeadingSince {
+		return NoOffset
+	}
+	return v.HighWatermark
+}
+
 // roleAndView are the role and the log of one moment: a log that was cut, or has grown, under a later role is never
 // shown under an earlier one. The caller releases the view.
 func (p *Partition) roleAndView() (*Role, *log.View) {
@@ -367,7 +378,7 @@ func (p *Partition) alterPartitionDone(sent AlterPartition, outcome AlterOutcome
 // the caller became coordinator: if it is no longer the one in force nothing is written, and the error is a
 // *FencedLeaderEpochError, *UnknownLeaderEpochError or *NotLeaderOrFollowerError. Nor is anything written when the log
 // does not end at expectedEnd (unless that is -1): *log.UnexpectedOffsetError. The batch counts when the high watermark
-// has passed last (WatchHighWatermark).
+// has passed last (HighWatermarkAsLeader).
 func (p *Partition) AppendCoordinator(records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend) (base, last int64, err error) {
 	o := log.AppendOptions{Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != NoOffset, ExpectedEndOffset: expectedEnd, Guard: c.Guard, TxnV2: c.TxnV2}
 	info, _, err := p.append(records, true, leaderEpoch, o)

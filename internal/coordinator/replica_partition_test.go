@@ -1,0 +1,95 @@
+package coordinator
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// newReplicas are those of broker 1. They fetch from nobody.
+func newReplicas(t *testing.T, fs vfs.FS) (*replica.Manager, *log.Dirs) {
+	t.Helper()
+	quiet := slog.New(slog.DiscardHandler)
+	dirs, err := log.OpenDirs(log.DirsOptions{FS: fs, Paths: []string{"/data"}, Logger: quiet})
+	if err != nil {
+		t.Fatal(err)
+	}
+	replicas := replica.New(replica.Options{BrokerID: 1, Dirs: dirs, Logger: quiet,
+		TopicConfig: func(*metadata.Image, string) replica.TopicConfig { return replica.TopicConfig{MinISR: 1} }})
+	t.Cleanup(func() { _ = replicas.Close(context.Background(), -1) })
+	if err := replicas.Load(t.Context(), metadata.EmptyImage()); err != nil {
+		t.Fatal(err)
+	}
+	return replicas, dirs
+}
+
+// offsetsLedBy is a cluster whose __consumer_offsets has one partition, on brokers 1 and 2.
+func offsetsLedBy(t *testing.T, leader, epoch int32) *metadata.Image {
+	t.Helper()
+	delta, id, both := metadata.NewDelta(metadata.EmptyImage()), metadata.UUID{1}, []int32{1, 2}
+	for i, rec := range []metadata.Record{
+		&metadata.TopicRecord{Name: GroupTopic, TopicID: id},
+		&metadata.PartitionRecord{TopicID: id, Replicas: both, ISR: both, Leader: leader, LeaderEpoch: epoch, PartitionEpoch: epoch},
+	} {
+		if err := delta.Replay(rec, int64(i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return delta.Apply(1, 0)
+}
+
+// Replicas take their roles before coordinators hear of them. A high watermark that has passed the next leader's records
+// by then says nothing of those that the shard had written at the same offsets (P9).
+func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replicas, dirs := newReplicas(t, vfs.NewMem())
+		r := New(Options{Logger: slog.New(slog.DiscardHandler)})
+		defer r.Close()
+		leading, following := offsetsLedBy(t, 1, 0), offsetsLedBy(t, 2, 1)
+		replicas.Apply(leading, nil)
+		r.Apply(1, replicas, leading, nil)
+		synctest.Wait()
+		answered := make(chan error, 1)
+		go func() {
+			req := commitOf("g", 0, 5, 3)
+			req.Topics[0].Topic = GroupTopic // the only one there is
+			reply, err := r.OffsetCommit(t.Context(), req)
+			if err == nil {
+				err = commitError(reply)
+			}
+			answered <- err
+		}()
+		synctest.Wait()
+
+		replicas.Apply(following, nil)
+		l, _ := dirs.Log(GroupTopic, 0)
+		if err := l.TruncateTo(0, "diverged"); err != nil {
+			t.Fatal(err)
+		}
+		theirs := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7}, 0)
+		theirs.SetPartitionLeaderEpoch(1)
+		if _, err := l.AppendAsFollower(theirs, 1); err != nil {
+			t.Fatal(err)
+		}
+		l.SetHighWatermark(1)
+		r.shards[0].wake <- struct{}{}
+		synctest.Wait()
+
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err == nil && len(reply.Topics) > 0 {
+			t.Errorf("an offset that is in no log is visible: %+v", reply)
+		}
+		r.Apply(1, replicas, following, nil)
+		if err := <-answered; !errors.Is(err, group.ErrNotCoordinator) {
+			t.Errorf("the commit that was cut off is answered with %v", err)
+		}
+	})
+}
