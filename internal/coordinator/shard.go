@@ -397,6 +397,10 @@ func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
 			r.absorb(r.shard.Finish(r.now(), fx.Write, nil))
 		}
 	}
+	if r.batch != nil && r.batch.txn {
+		// The log may refuse it for its producer's sake: the next request must not be told that it is fenced.
+		_ = r.flush() // whoever wrote has been told
+	}
 }
 
 // beside does work that takes long on a goroutine of its own. The shard takes the outcome as an event.
@@ -446,7 +450,7 @@ func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 			return nil, fmt.Errorf("%d bytes of records do not fit in a batch of %d: %w", size, limit, shard.ErrUnknownServer)
 		}
 	}
-	if fx.HasProducer || r.batch != nil && (r.batch.txn || r.batch.builder.Size()+size > limit) {
+	if fx.HasProducer || r.batch != nil && r.batch.builder.Size()+size > limit {
 		if err := r.flush(); err != nil {
 			return nil, err
 		}
