@@ -65,6 +65,8 @@ type host[S machine[R], R any] struct {
 	slots   chan struct{}                  // taken while a shard loads
 	workers chan struct{}                  // taken while a job runs beside a shard
 	counts  counts
+	// logless are partitions that this broker is to lead, and had no log of. It belongs to apply.
+	logless map[int32]bool
 
 	mu         sync.RWMutex
 	partitions int32 // of the topic; 0 while it is unknown
@@ -85,7 +87,7 @@ func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() 
 	}
 	return &host[S, R]{
 		kind: k, logger: logger, now: now, slots: make(chan struct{}, loadingAtOnce), shards: map[int32]*runner[S, R]{},
-		workers: make(chan struct{}, jobsAtOnce), waiting: map[shard.ReplyTo]chan shard.Response{},
+		workers: make(chan struct{}, jobsAtOnce), waiting: map[shard.ReplyTo]chan shard.Response{}, logless: map[int32]bool{},
 	}
 }
 
@@ -354,6 +356,12 @@ func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metad
 			h.follow(brokerID, replicas, topic, id)
 		}
 	default:
+		// A log that a full disk had no room for is opened later, and no change of its partition tells of that.
+		for id := range h.logless {
+			if _, err := replicas.Partition(h.kind.topic, id); err == nil {
+				h.follow(brokerID, replicas, topic, id)
+			}
+		}
 		if change := delta.Topics[topic.ID]; change != nil {
 			for id := range change.Partitions {
 				h.follow(brokerID, replicas, topic, id)
@@ -365,6 +373,7 @@ func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metad
 
 // follow brings one shard in line with the metadata.
 func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *metadata.Topic, id int32) {
+	delete(h.logless, id)
 	state, ok := topic.Partition(id)
 	if !ok {
 		return
@@ -377,6 +386,7 @@ func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *me
 	if err != nil {
 		h.logger.Error("coordinator shard has no log here", "topic", h.kind.topic, "partition", id, "leader_epoch", state.LeaderEpoch, "cause", err)
 		h.Resigned(id, -1)
+		h.logless[id] = true
 		return
 	}
 	h.Elected(id, state.LeaderEpoch, replicaPartition{hosted, state.LeaderEpoch})

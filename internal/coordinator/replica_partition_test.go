@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/log"
@@ -90,6 +91,37 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 		r.Apply(1, replicas, following, nil)
 		if err := <-answered; !errors.Is(err, group.ErrNotCoordinator) {
 			t.Errorf("the commit that was cut off is answered with %v", err)
+		}
+	})
+}
+
+// A log that a full disk had no room for is opened later, without an election: its shard must not wait for one.
+func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fault := vfs.NewFault(vfs.NewMem())
+		replicas, _ := newReplicas(t, fault)
+		r := New(Options{Logger: slog.New(slog.DiscardHandler)})
+		defer r.Close()
+		fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: GroupTopic, Count: -1})
+		img := offsetsLedBy(t, 1, 0)
+		replicas.Apply(img, nil)
+		r.Apply(1, replicas, img, nil)
+		if _, err := replicas.Partition(GroupTopic, 0); !log.IsFull(err) {
+			t.Fatalf("on a full disk: %v", err)
+		}
+		fault.Clear()
+		time.Sleep(2 * time.Second) // of the bubble's clock: the replicas try again
+		if _, err := replicas.Partition(GroupTopic, 0); err != nil {
+			t.Fatal(err)
+		}
+
+		idle := metadata.NewDelta(img)
+		img = idle.Apply(img.Offset()+1, 0)
+		replicas.Apply(img, idle)
+		r.Apply(1, replicas, img, idle)
+		synctest.Wait()
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil {
+			t.Errorf("the leader of the partition answers: %v", err)
 		}
 	})
 }
