@@ -177,11 +177,11 @@ func TestMutationQuotaOverTheWire(t *testing.T) {
 		if code, _ := create(slow, 7, "q-"+name, 25); code != 0 {
 			t.Errorf("%s: from a full bucket: %d", name, code)
 		}
+		since := time.Now() // the wait begins before the answer is here
 		code, throttle := create(slow, 7, "q-refused-"+name, 1)
 		if code != 89 || throttle <= 0 || throttle > 1600 {
 			t.Errorf("%s: in debt: %d, wait %d ms", name, code, throttle)
 		}
-		since := time.Now()
 		if code, throttle := create(slow, 5, "q-old-"+name, 25); code != 0 || throttle < 11000 {
 			t.Errorf("%s: an old version: %d, wait %d ms", name, code, throttle)
 		}
