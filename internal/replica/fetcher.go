@@ -552,8 +552,8 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (FollowS
 
 // storeFollowed appends records that the leader sent. What does not continue the log is never appended: one log's
 // history is then not the other's, and both ends are in the error.
-func (p *Partition) storeFollowed(q FollowQuery, records []byte) error {
-	err := appendCopied(p.log(), (*log.Log).AppendAsFollowerDeferred, records, q.CurrentLeaderEpoch)
+func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
+	err := appendCopied(p.log(), (*log.Log).AppendAsFollowerDeferred, a.Records, q.CurrentLeaderEpoch, a.LogStart)
 	if err == nil {
 		return nil
 	}
@@ -563,11 +563,12 @@ func (p *Partition) storeFollowed(q FollowQuery, records []byte) error {
 		return err
 	}
 	return fmt.Errorf("asked from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
-		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(records), p.describeLog(), err)
+		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(a.Records), p.describeLog(), err)
 }
 
-// appendCopied appends another log's records with add. An empty log that begins inside of the first batch takes the whole of it.
-func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32) error {
+// appendCopied appends another log's records with add. A log that ends inside of the first batch starts over and takes the
+// whole of it, if that costs nothing: it is empty, or all of it lies below logStart, which is the other log's.
+func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32, logStart int64) error {
 	_, err := add(l, records, leaderEpoch)
 	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
 		return err
@@ -575,7 +576,7 @@ func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo,
 	v := l.View()
 	pos, first := positionsOf(v), record.Batch(records)
 	v.Release()
-	if pos.LogStart < pos.End || first.BaseOffset() >= pos.End || first.LastOffset() < pos.End {
+	if max(pos.LogStart, logStart) < pos.End || first.BaseOffset() >= pos.End || first.LastOffset() < pos.End {
 		return err
 	}
 	if err := l.TruncateFullyAndStartAt(first.BaseOffset(), "the leader's first batch begins earlier"); err != nil {
@@ -625,7 +626,7 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (FollowStep, erro
 	ahead := false
 	step, err := p.asFollower(q, false, func() error {
 		if len(a.Records) > 0 {
-			if err := p.storeFollowed(q, a.Records); err != nil {
+			if err := p.storeFollowed(q, a); err != nil {
 				return err
 			}
 			ahead = p.Positions().End == q.FetchOffset

@@ -501,3 +501,24 @@ func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
 		}
 	})
 }
+
+// After an unclean election a follower's log ends where the leader's starts, inside a batch. The epochs that would show that
+// the two differ are gone with the leader's records, and all that the follower has is deleted there: it starts over.
+func TestAFollowerThatEndsInsideTheLeadersFirstBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.f.history(2, 0, 3, reign{0, 0})
+		p.l.create("t", 1, 1, 2)
+		p.l.setISR("t", 1)
+		p.l.reach(1, 2)
+		p.l.mustProduce("t", 5)
+		if _, err := p.l.partition("t").deleteRecords(3); err != nil {
+			t.Fatal(err)
+		}
+		p.f.reach(1, 2)
+		settle(5 * time.Second)
+		if got, want := p.f.partition("t").Positions(), p.l.partition("t").Positions(); got != want {
+			t.Errorf("%+v, the leader's %+v", got, want)
+		}
+	})
+}

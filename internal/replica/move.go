@@ -332,7 +332,7 @@ func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (FollowStep, e
 	defer mv.p.wait.all() // DeleteRecords waits for the copy too
 	if len(a.Records) > 0 {
 		mv.m.moveRate.took(len(a.Records), mv.m.now())
-		if err := appendCopied(copied, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch); err != nil {
+		if err := appendCopied(copied, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch, a.LogStart); err != nil {
 			return mv.failure(err)
 		}
 	}
@@ -438,7 +438,7 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 			return false, err
 		}
 		left -= len(buf)
-		if err := appendCopied(copied, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch); err != nil {
+		if err := appendCopied(copied, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch, v.LogStartOffset); err != nil {
 			return false, err
 		}
 	}
