@@ -125,6 +125,7 @@ func (a *brokerAPI) metadataTopic(r *Request, image *metadata.Image, req *kmsg.M
 		return describeTopic(r, image, topic, req)
 	}
 	failed := failedTopic(wanted, kerr.UnknownTopicOrPartition)
+	failed.IsInternal = internalTopics[*wanted.Topic]
 	if !legalTopicName(name) {
 		failed.ErrorCode = kerr.InvalidTopicException.Code
 	}
@@ -162,9 +163,6 @@ func failedTopic(wanted *kmsg.MetadataRequestTopic, err *kerr.Error) kmsg.Metada
 	topic := kmsg.NewMetadataResponseTopic()
 	topic.ErrorCode, topic.TopicID, topic.Topic = err.Code, wanted.TopicID, wanted.Topic
 	topic.AuthorizedOperations = operationsUnknown
-	if wanted.Topic != nil {
-		topic.IsInternal = internalTopics[*wanted.Topic]
-	}
 	topic.Partitions = []kmsg.MetadataResponseTopicPartition{}
 	return topic
 }
