@@ -311,7 +311,7 @@ func (l *Log) dropAll(offset int64) error {
 		return err
 	}
 	l.dirSynced = l.dirChanges
-	if err := l.persistEpochs(); err != nil {
+	if err := ifNotFull(l.persistEpochs()); err != nil { // else the next append writes them first
 		return err
 	}
 	l.publish()

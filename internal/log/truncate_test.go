@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"syscall"
 	"testing"
 
 	"github.com/stelelog/stele/internal/record"
@@ -189,6 +190,24 @@ func TestTruncateAnywhere(t *testing.T) {
 				t.Errorf("cut %d: next append at %d, %v", cut, info.BaseOffset, err)
 			}
 		}
+	}
+}
+
+// A disk that has no room for the checkpoints of a log that starts over takes nothing offline.
+func TestStartingOverOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{})
+	fault := vfs.NewFault(x.mem)
+	x.fs = fault
+	x.open()
+	x.append(batch(1, 90, ts0))
+	fault.Add(vfs.Rule{Kind: vfs.OpWrite, Count: -1, Err: syscall.ENOSPC})
+	if err := x.log.TruncateFullyAndStartAt(100, "test"); err != nil {
+		t.Fatal(err)
+	}
+	fault.Clear()
+	if info := x.append(batch(1, 90, ts0)); info.BaseOffset != 100 {
+		t.Errorf("next append at %d", info.BaseOffset)
 	}
 }
 
