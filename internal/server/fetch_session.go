@@ -331,13 +331,16 @@ func (c *fetchSessions) resize(s *fetchSession, size int) bool {
 	return true
 }
 
-// put adds a partition, or changes where it is read from. What the fetcher was told
+// put adds a partition, or changes where it is read from. What a consumer was told
 // before stays told, but a partition that is added again starts anew.
 func (s *fetchSession) put(t fetchTarget) {
 	if e := s.partitions[t.fetchKey]; e != nil {
 		known := e.Value.(*sessionPartition)
 		t.name = known.target.name
 		known.target = t
+		if s.follower {
+			known.sent = neverSent // it takes nothing from an answer that made it cut, or that a new leader epoch overtook
+		}
 		return
 	}
 	s.partitions[t.fetchKey] = s.order.PushBack(&sessionPartition{target: t, sent: neverSent})

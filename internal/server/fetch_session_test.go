@@ -144,6 +144,26 @@ func TestFetchSessionAnswersWhatChanged(t *testing.T) {
 	}
 }
 
+// A follower takes no high watermark from an answer that makes it cut its log. When it asks from the cut it is told again, or
+// on an idle partition it would never be, nor the consumers that read from it.
+func TestAFollowerIsToldAgainAfterACut(t *testing.T) {
+	t.Parallel()
+	c := newFetchSessions(10, 48<<20, time.Now)
+	id := open(t, c, 2, 1)
+	for i, step := range []struct {
+		restated        int
+		diverging, want bool
+	}{{0, true, true}, {1, false, true}, {0, false, false}} {
+		ctx, err := c.begin(sessionRequest(id, int32(i+1), 2, step.restated))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := ctx.include(fetched{key: fetchKey{topicID: [16]byte{1}}, highWatermark: 5, redirected: step.diverging}); got != step.want {
+			t.Errorf("step %d: named %t, want %t", i, got, step.want)
+		}
+	}
+}
+
 // All sessions together have a bound in memory: a newcomer that does not fit is served without a session, until
 // idle ones make room for it; a session that outgrows it ends, and its fetcher begins anew.
 func TestFetchSessionsAreBoundedInMemory(t *testing.T) {
