@@ -110,7 +110,8 @@ func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
 			t.Fatalf("on a full disk: %v", err)
 		}
 		fault.Clear()
-		time.Sleep(2 * time.Second) // of the bubble's clock: the replicas try again
+		<-time.After(2 * time.Second) // of the bubble's clock: the replicas try again
+		synctest.Wait()
 		if _, err := replicas.Partition(GroupTopic, 0); err != nil {
 			t.Fatal(err)
 		}
