@@ -6,13 +6,18 @@ MINUTES ?= 3
 FILES   := $(shell git ls-files '*.go' 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test race lint interop differential sim chaos mutants bench fuzz clean
+.PHONY: help build cross run test race lint interop differential sim chaos mutants bench fuzz clean
 
 help: ## list the targets
 	@grep -E '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)/  make \1|\2/' | column -t -s '|'
 
 build: ## build the static binary into bin/stele
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
+
+cross: ## compile the binary and the consumer package for Linux and macOS, amd64 and arm64
+	for os in linux darwin; do for arch in amd64 arm64; do \
+		CGO_ENABLED=0 GOOS=$$os GOARCH=$$arch $(GO) build -o bin/$$os-$$arch/ ./cmd/stele ./consumer || exit 1; \
+	done; done
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve

@@ -8,8 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -127,7 +125,7 @@ func (c *conn) sendfile(tcp *net.TCPConn, file *os.File, r wire.FileRange) error
 		ctlErr := in.Control(func(src uintptr) {
 			err = out.Write(func(dst uintptr) bool {
 				for {
-					sent, failed = unix.Sendfile(int(dst), int(src), &position, min(left, sendfileStep))
+					sent, failed = socketSendfile(int(dst), int(src), &position, min(left, sendfileStep))
 					if !errors.Is(failed, syscall.EINTR) {
 						break
 					}
@@ -156,12 +154,8 @@ func peerGone(nc net.Conn) bool {
 	if err != nil {
 		return true
 	}
-	const tcpClose = 7 // TCP_CLOSE of the kernel's tcp_states.h
 	gone := false
-	err = raw.Control(func(fd uintptr) {
-		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		gone = err == nil && info.State == tcpClose
-	})
+	err = raw.Control(func(fd uintptr) { gone = socketClosed(int(fd)) })
 	return gone || err != nil
 }
 
@@ -176,7 +170,7 @@ func unread(nc net.Conn) (n int) {
 		return 0
 	}
 	_ = raw.Control(func(fd uintptr) { // fails only on a closed socket, where nothing is unread
-		if have, err := unix.IoctlGetInt(int(fd), unix.TIOCINQ); err == nil {
+		if have, err := socketUnread(int(fd)); err == nil {
 			n = have
 		}
 	})

@@ -1,0 +1,18 @@
+package server
+
+import "golang.org/x/sys/unix"
+
+// socketSendfile sends up to count bytes of a file from *position, and advances *position by the bytes sent.
+func socketSendfile(socket, file int, position *int64, count int) (int, error) {
+	return unix.Sendfile(socket, file, position, count)
+}
+
+// socketClosed reports whether a TCP socket is in the closed state, as after a reset.
+func socketClosed(socket int) bool {
+	const tcpClose = 7 // TCP_CLOSE in tcp_states.h
+	info, err := unix.GetsockoptTCPInfo(socket, unix.IPPROTO_TCP, unix.TCP_INFO)
+	return err == nil && info.State == tcpClose
+}
+
+// socketUnread returns the number of bytes in a socket's receive buffer.
+func socketUnread(socket int) (int, error) { return unix.IoctlGetInt(socket, unix.TIOCINQ) }
