@@ -50,7 +50,7 @@ sim: ## the simulators, and several brokers; SEEDS=n, ROUNDS=n for more
 	SEEDS=$$((($(SEEDS) + 29) / 30)) $(GO) test ./test/sim/control -count=1 -timeout 3h -v -run ControlSim
 	SEEDS=$$((($(SEEDS) + 5) / 6)) $(GO) test ./test/sim/cluster -count=1 -v -run TestClusterSim -timeout 3h
 
-chaos: ## kill -9 loops and full disks on real processes; needs root; MINUTES=n for all of it
+chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them

@@ -151,9 +151,14 @@ func (b *Broker) Ready(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
+		if b.Epoch() >= 0 {
+			break // registered; catching up includes log recovery, which has no time limit
+		}
 		reason := "no controller answered"
 		if refused := b.life.refused.Load(); refused != nil {
 			reason = *refused
+		} else if b.observer.otherCluster.Load() {
+			reason = "the controllers have another cluster.id than " + b.opts.ClusterID
 		}
 		return fmt.Errorf("broker %d could not register within %s: %s: check controller.quorum.voters and that a controller runs there", b.opts.NodeID, b.opts.RegistrationTimeout, reason)
 	}
@@ -248,6 +253,12 @@ func (b *Broker) Refused() string {
 func (b *Broker) QuorumLeader() (id, epoch int32) {
 	known := b.observer.leads.Load()
 	return known.id, known.epoch
+}
+
+// ControllerKnown reports whether this broker knows the leader of the quorum. The channel is closed when that changes.
+func (b *Broker) ControllerKnown() (bool, <-chan struct{}) {
+	addr, changed := b.observer.leaderAddr()
+	return addr != "", changed
 }
 
 // NextProducerID hands out a producer id, asking the controller for a block of

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
@@ -79,9 +78,32 @@ func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, erro
 	}
 }
 
-var errNotController = errors.New("that controller is not active")
+var (
+	errNotController     = errors.New("that controller is not active")
+	errControllerUnknown = errors.New("the active controller is not known yet")
+)
 
+// try sends req once. It gives up when another controller becomes the leader: an unreachable former leader must not
+// hold up this request, or the heartbeats that wait for the same connection.
 func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	first, changed := c.target()
+	if first == "" {
+		return nil, errControllerUnknown
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		defer cancel()
+		for addr := first; addr == first || addr == ""; addr, changed = c.target() {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
 	conn, err := c.connection(ctx)
 	if err != nil {
 		return nil, err
@@ -112,7 +134,7 @@ func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 	}
 	addr, _ := c.target()
 	if addr == "" {
-		return nil, errors.New("the active controller is not known yet")
+		return nil, errControllerUnknown
 	}
 	if conn := c.present(addr); conn != nil {
 		return conn, nil
@@ -182,10 +204,4 @@ func topLevelError(resp kmsg.Response) int16 {
 		return resp.ErrorCode
 	}
 	return 0
-}
-
-// anyOf picks a bootstrap address at random, so that a fleet does not ask one
-// controller only.
-func anyOf(controllers []Controller) string {
-	return controllers[rand.IntN(len(controllers))].Addr
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -134,4 +135,33 @@ func TestChannelWithAnAddressThatSwallows(t *testing.T) {
 	if err := <-first; !errors.Is(err, ErrNoController) || !errors.Is(err, net.ErrClosed) {
 		t.Errorf("after the close: %v", err)
 	}
+}
+
+// An attempt to connect to a former leader that drops packets ends when the new leader is known. It would otherwise
+// hold up heartbeats for longer than a session.
+func TestChannelLeavesAnUnreachableFormerLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dialed, elected := make(chan string, 2), make(chan struct{})
+		dial := func(ctx context.Context, _, addr string) (net.Conn, error) {
+			dialed <- addr
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		c := newChannel(1, dial, func() (string, <-chan struct{}) {
+			select {
+			case <-elected:
+				return "new:9093", nil
+			default:
+				return "old:9093", elected
+			}
+		}, slog.New(slog.DiscardHandler))
+		defer c.close()
+		go func() { _, _ = c.Do(t.Context(), kmsg.NewPtrAlterPartitionRequest()) }()
+		<-dialed
+		close(elected)
+		synctest.Wait()
+		if len(dialed) == 0 || <-dialed != "new:9093" {
+			t.Error("the new leader was not dialed")
+		}
+	})
 }

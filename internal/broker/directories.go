@@ -46,7 +46,7 @@ type DirectoryPlan struct {
 	MetadataDir string
 	// IDs are the directory ids by cleaned path (as log.Dirs names them), of new ones too.
 	IDs map[string]metadata.UUID
-	// Failed are log directories that the disk does not let us read, and why. The node goes on without them.
+	// Failed are log directories that are unreadable or have no space to start, and why. The node goes on without them.
 	Failed map[string]error
 	fresh  []string
 	// missing are those of fresh that do not exist yet.
@@ -74,7 +74,11 @@ func PlanDirectories(fsys vfs.FS, dirs []string, metadataDir string, nodeID int3
 		file := filepath.Join(dir, metaPropertiesName)
 		text, err := vfs.ReadFile(fsys, file)
 		if full := roomToStart(fsys, dir, err == nil); full != nil {
-			return nil, full
+			if dir == plan.MetadataDir {
+				return nil, full
+			}
+			plan.Failed[dir] = full
+			continue
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			err := emptyOrUnfinished(fsys, dir)
@@ -191,6 +195,11 @@ func roomToStart(fsys vfs.FS, dir string, formatted bool) error {
 	}
 }
 
+// volumeEntries are the names that file systems and tools put into an otherwise empty volume.
+var volumeEntries = []string{
+	"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".fseventsd", ".Spotlight-V100", ".Trashes", ".gitkeep",
+}
+
 // emptyOrUnfinished lets a directory be formatted that is missing, empty, or holds
 // only what an interrupted format leaves: nothing in it was ever used.
 func emptyOrUnfinished(fsys vfs.FS, dir string) error {
@@ -207,7 +216,7 @@ func emptyOrUnfinished(fsys vfs.FS, dir string) error {
 	for _, entry := range entries {
 		name := entry.Name()
 		switch {
-		case name == "lost+found", leftByFormat(name):
+		case slices.Contains(volumeEntries, name), leftByFormat(name):
 		case name == quorum.TopicName+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
 		default:
 			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("it holds %s but no %s, so it is not Stele's or Kafka's: name another directory, or empty this one", name, metaPropertiesName)}
@@ -258,6 +267,19 @@ func (p *DirectoryPlan) RemoveMissing(fsys vfs.FS) {
 func everUsed(fsys vfs.FS, dir string) bool {
 	entries, err := fsys.ReadDir(dir)
 	return err != nil || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasSuffix(e.Name(), ".log") })
+}
+
+// Exclude takes log directories that could not be opened out of the plan, so that the node starts on the others.
+// The metadata directory is never excluded.
+func (p *DirectoryPlan) Exclude(offline []string) {
+	exclude := func(dir string) bool {
+		if dir == p.MetadataDir || !slices.Contains(offline, dir) {
+			return false
+		}
+		delete(p.IDs, dir) // the id was never written
+		return true
+	}
+	p.fresh, p.rewrite = slices.DeleteFunc(p.fresh, exclude), slices.DeleteFunc(p.rewrite, exclude)
 }
 
 // Fresh are the directories that are to be formatted, sorted.

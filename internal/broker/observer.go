@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -39,9 +40,11 @@ type observer struct {
 	addrs map[int32]string            // where each controller was last said to be
 	leads atomic.Pointer[knownLeader] // what the controller channel reads
 	// current is when the image was last known to hold all that is committed; at first, when the observer was made.
-	current atomic.Pointer[time.Time]
-	asking  string // address of conn
-	conn    *wire.Conn
+	current      atomic.Pointer[time.Time]
+	asking       string // address of conn, or of the last attempt to connect
+	conn         *wire.Conn
+	turn         int         // index of the configured controller that was tried last
+	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
 }
 
 // knownLeader is what the controller channel needs to know of the leader.
@@ -58,6 +61,7 @@ func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore
 			o.addrs[c.ID] = c.Addr
 		}
 	}
+	o.turn = int(opts.NodeID) // brokers start at different controllers
 	o.current.Store(new(time.Now()))
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
 	return o
@@ -116,12 +120,19 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 		if o.conn != nil && !known {
 			o.disconnect()
 		}
-		addr = anyOf(o.opts.Controllers)
+		// In turn, because each attempt at an unreachable controller costs a timeout out of the broker's session.
+		for range o.opts.Controllers {
+			o.turn = (o.turn + 1) % len(o.opts.Controllers)
+			if addr = o.opts.Controllers[o.turn].Addr; addr != o.asking {
+				break
+			}
+		}
 	}
 	if o.conn != nil && o.asking == addr {
 		return o.conn, nil
 	}
 	o.disconnect()
+	o.asking = addr
 	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
 	defer cancel()
 	conn, err := wire.Dial(attempt, o.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
@@ -129,7 +140,7 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 		o.leaderLost()
 		return nil, err
 	}
-	o.conn, o.asking = conn, addr
+	o.conn = conn
 	return conn, nil
 }
 
@@ -162,6 +173,9 @@ func (o *observer) fetch(ctx context.Context) error {
 	answer := resp.(*kmsg.FetchResponse)
 	if answer.ErrorCode != 0 {
 		err := kerr.ErrorForCode(answer.ErrorCode)
+		if errors.Is(err, kerr.InconsistentClusterID) && !o.otherCluster.Swap(true) {
+			o.logger.Error("the controller has another cluster.id", "address", o.asking, "cluster", o.opts.ClusterID)
+		}
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			return fatalf("this node may not fetch the metadata log: %v", err)
 		}
@@ -172,7 +186,10 @@ func (o *observer) fetch(ctx context.Context) error {
 	}
 	partition := &answer.Topics[0].Partitions[0]
 	for _, e := range answer.Brokers {
-		o.addrs[e.NodeID] = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+		// An address in controller.quorum.voters takes precedence over the one that the controller advertises.
+		if !slices.ContainsFunc(o.opts.Controllers, func(c Controller) bool { return c.ID == e.NodeID }) {
+			o.addrs[e.NodeID] = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+		}
 	}
 	if err := o.learn(partition.CurrentLeader.LeaderID, partition.CurrentLeader.LeaderEpoch); err != nil {
 		return err

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // M-028: a broker that starts while no controller is there gives up after initial.broker.registration.timeout.ms, a
@@ -179,4 +181,31 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 			t.Errorf("%s: asked for %q", name, asked)
 		}
 	}
+}
+
+// Log recovery runs while the first image is published, and may take longer than the registration timeout.
+func TestSlowRecoveryOutlastsTheRegistrationTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeController{t: t, grown: make(chan struct{}), epoch: 1, conns: map[net.Conn]bool{}}
+		f.append(true, version(), unfenced())
+		var serving sync.WaitGroup
+		b := New(Options{
+			NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
+			Dial: func(context.Context, string, string) (net.Conn, error) {
+				ours, theirs := net.Pipe()
+				serving.Go(func() { f.serve(theirs) })
+				return ours, nil
+			},
+			HeartbeatInterval: time.Second, RegistrationTimeout: time.Second, QuorumRequestTimeout: time.Second,
+			Publish: func(*metadata.Image, *metadata.Delta) error { <-time.After(3 * time.Second); return nil },
+			Logger:  slog.New(slog.DiscardHandler),
+		})
+		b.Start()
+		if err := b.Ready(t.Context()); err != nil {
+			t.Error(err)
+		}
+		b.Stop()
+		f.change(func() {})
+		serving.Wait()
+	})
 }

@@ -52,9 +52,28 @@ func (d *dialer) guard(ctx context.Context) (context.Context, context.CancelFunc
 	return ctx, cancel
 }
 
+// connectTimeout bounds the TCP handshake, so that a host which drops packets leaves time to try the other brokers.
+const connectTimeout = 2 * time.Second
+
+// dialPromptly connects within connectTimeout, not counting name resolution.
+func dialPromptly(ctx context.Context, network, addr string) (net.Conn, error) {
+	limited, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timer := time.AfterFunc(requestTimeout, cancel)
+	defer timer.Stop()
+	direct := net.Dialer{Control: func(string, string, syscall.RawConn) error {
+		timer.Reset(connectTimeout)
+		return nil
+	}}
+	conn, err := direct.DialContext(limited, network, addr)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		err = &net.OpError{Op: "dial", Net: network, Err: syscall.ETIMEDOUT} // the client would not retry a context's error
+	}
+	return conn, err
+}
+
 func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	var direct net.Dialer
-	conn, err := direct.DialContext(ctx, network, addr)
+	conn, err := dialPromptly(ctx, network, addr)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err != nil {
@@ -199,6 +218,13 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 
 // admin runs work with an administrative client, and explains its error.
 func (e *env) admin(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error) error {
+	return e.withClient(ctx, flags, func(ctx context.Context, client *kgo.Client) error {
+		return work(ctx, kadm.NewClient(client))
+	})
+}
+
+// withClient runs work with a client and a time limit, and explains its error.
+func (e *env) withClient(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error) error {
 	client, d, err := e.connect(flags)
 	if err != nil {
 		return err
@@ -208,7 +234,7 @@ func (e *env) admin(ctx context.Context, flags interface{ Changed(string) bool }
 	defer cancel()
 	ctx, stop := context.WithTimeout(ctx, 2*requestTimeout)
 	defer stop()
-	if err := work(ctx, kadm.NewClient(client)); err != nil {
+	if err := work(ctx, client); err != nil {
 		return d.explain(err)
 	}
 	return nil
@@ -230,7 +256,7 @@ var advice = map[*kerr.Error]string{
 	kerr.NotLeaderForPartition:     "leadership just moved; try again",
 	kerr.BrokerIDNotRegistered:     "no such broker; `stele cluster describe` lists them",
 	kerr.MismatchedEndpointType:    "a controller listens there; name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default",
-	kerr.CoordinatorNotAvailable:   "the coordinator is starting; try again",
+	kerr.CoordinatorNotAvailable:   "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
 	kerr.CoordinatorLoadInProgress: "the coordinator is loading; try again",
 	kerr.TransactionalIDNotFound:   "no such transactional id; `stele txn list` shows those that exist",
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -15,6 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/config"
 )
 
 func newCluster(e *env) *cobra.Command {
@@ -36,6 +40,8 @@ type brokerView struct {
 	Rack   string `json:"rack,omitempty"`
 	Fenced bool   `json:"fenced"`
 }
+
+func (b brokerView) address() string { return net.JoinHostPort(b.Host, fmt.Sprint(b.Port)) }
 
 type quorumMemberView struct {
 	Node         int32  `json:"node"`
@@ -61,6 +67,8 @@ type clusterView struct {
 	Features      []featureView      `json:"features"`
 	// Missing says what could not be found out, and why: the rest is shown all the same.
 	Missing []string `json:"missing"`
+	// Warnings name the internal topics that have too few replicas, with the command that repairs each.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // featureView is a feature with its finalized level, 0 for none, and the levels that the node which was asked serves.
@@ -205,16 +213,23 @@ func countTopics(ctx context.Context, client *kgo.Client, view *clusterView) err
 		return failed("list topics", err)
 	}
 	topics := answer.(*kmsg.MetadataResponse).Topics
+	brokers := len(answer.(*kmsg.MetadataResponse).Brokers)
 	view.Topics = len(topics)
 	for _, topic := range topics {
 		view.Partitions += len(topic.Partitions)
+		name, replicas := textOf(topic.Topic), brokers
 		for _, p := range topic.Partitions {
+			replicas = min(replicas, len(p.Replicas))
 			if p.Leader < 0 {
 				view.Leaderless++
 			}
 			if len(p.ISR) < len(p.Replicas) {
 				view.UnderISR++
 			}
+		}
+		if repair := broker.ReplicationRepair(config.Defaults(), name, replicas, brokers); repair != "" {
+			view.Warnings = append(view.Warnings,
+				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, plural(replicas, "replica"), brokers, repair))
 		}
 	}
 	return nil
@@ -304,8 +319,9 @@ func (v *clusterView) addQuorum(role string, r kmsg.DescribeQuorumResponseTopicP
 }
 
 func (e *env) showCluster(view clusterView) error {
-	for _, what := range view.Missing {
-		fmt.Fprintf(e.err, "note: %s\n", what)
+	e.missing = append(e.missing, view.Missing...)
+	for _, warning := range view.Warnings {
+		fmt.Fprintf(e.err, "warning: %s\n", warning)
 	}
 	if e.output == "json" {
 		return e.json(view)
@@ -322,7 +338,7 @@ func (e *env) showCluster(view clusterView) error {
 		} else if view.QuorumLeader < 0 {
 			state = "running when a controller was last active"
 		}
-		brokers.add(b.Broker, fmt.Sprintf("%s:%d", b.Host, b.Port), orNone(b.Rack), state)
+		brokers.add(b.Broker, b.address(), orNone(b.Rack), state)
 	}
 	if err := e.show(nil, brokers); err != nil {
 		return err

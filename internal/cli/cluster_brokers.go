@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -38,7 +37,7 @@ and has a replica of, and how many of its replicas are out of sync.`,
 					if b.Fenced {
 						state = "fenced"
 					}
-					t.add(b.Broker, fmt.Sprintf("%s:%d", b.Host, b.Port), orNone(b.Rack), state, b.Leads, b.Replicas, b.OutOfSync)
+					t.add(b.Broker, b.address(), orNone(b.Rack), state, b.Leads, b.Replicas, b.OutOfSync)
 				}
 				return e.show(brokers, t)
 			})

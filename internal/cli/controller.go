@@ -107,14 +107,36 @@ func (n *node) writeNoVoter(dir string, id metadata.UUID) error {
 	})
 }
 
-// awaitVote says how a controller without a vote gets one.
-func (n *node) awaitVote() {
-	how := fmt.Sprintf("this controller has no vote, its directory being another than that of the voter %d: `stele cluster voters remove %d`, then `stele cluster voters add %s`, at a broker that runs", n.id, n.id, n.ownController())
+// voteAdvice explains to an operator how a controller without a vote gets one.
+func (n *node) voteAdvice() string {
+	advice := fmt.Sprintf("this controller has no vote: if voter %d lost its directory at this address, a healthy "+
+		"majority replaces it within seconds; otherwise run `stele cluster voters add %s`", n.id, n.ownController())
 	if n.joinsDynamicQuorum() {
-		how = fmt.Sprintf("this controller has no vote yet: `stele cluster voters add %s`, at a broker that runs; the first controller of a cluster is formatted with `stele storage format --standalone`, on an empty directory", n.ownController())
-		n.logger.Warn(how)
+		advice += "; the first controller of a cluster is formatted with `stele storage format --standalone`"
 	}
-	n.readiness.NotMet(readyStarted, how)
+	return advice
+}
+
+// awaitQuorum waits, on a node with both roles, until the quorum has a leader. The registration timeout must not end
+// the process before that: voters that start later need this one for a majority.
+func (n *node) awaitQuorum(ctx context.Context) error {
+	for n.host != nil {
+		known, changed := n.broker.ControllerKnown()
+		if known || n.host.Status().LeaderID >= 0 {
+			break
+		}
+		select {
+		case <-changed:
+		case <-n.host.Status().Changed():
+		case err := <-n.failed:
+			return err
+		case err := <-n.broker.Failed():
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
 }
 
 func (n *node) writeQuorum(dir string, id metadata.UUID, voters []quorum.Voter) error {
@@ -134,8 +156,7 @@ func (n *node) joinLater(why error) error {
 	if err != nil {
 		return err
 	}
-	n.logger.Error("this controller has no vote: remove the old voter, then add this one", "node", n.id, "directory", n.plan.IDs[dir].String(),
-		"remove", fmt.Sprintf("stele cluster voters remove %d", n.id), "add", fmt.Sprintf("stele cluster voters add %s", n.ownController()), "cause", why)
+	n.logger.Warn("the quorum does not know this metadata directory", "node", n.id, "cause", why)
 	return nil
 }
 
@@ -163,6 +184,7 @@ func (n *node) formQuorum(ctx context.Context) error {
 		n.logger.Info("waiting for the other voters", "cause", text)
 		n.readiness.NotMet(readyStarted, "waits for the other voters of its quorum: "+text)
 	})
+	n.readiness.NotMet(readyStarted, "has not been reached yet")
 	var emptied *quorum.EmptiedDiskError
 	if errors.As(err, &emptied) {
 		return n.joinLater(err)
@@ -214,10 +236,19 @@ func (n *node) startQuorum(ctx context.Context) error {
 	if err := n.mesh.CheckNoTwin(ctx, host.Status()); err != nil {
 		return errors.Join(err, host.Close())
 	}
-	n.host = host
-	if len(host.Status().Voters) == 0 {
-		n.awaitVote()
+	voters := host.Status().Voters
+	alone := len(voters) == 1 && voters[0].VoterID == n.id
+	if alone && host.Status().LeaderEpoch == 0 {
+		servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+		if err := n.mesh.CheckNoOtherQuorum(ctx, servers); err != nil {
+			return errors.Join(err, host.Close())
+		}
 	}
+	n.host = host
+	if len(voters) == 0 {
+		n.logger.Warn(n.voteAdvice())
+	}
+	n.readiness.NotMet(readyVoter, n.voteAdvice())
 	n.mesh.Attach(host)
 	host.Start()
 	var watching sync.WaitGroup
@@ -235,46 +266,112 @@ func (n *node) startQuorum(ctx context.Context) error {
 	})
 	n.image.Store(new(host.Committed))
 	n.controllerAPI.Open(host, server.ControllerNode{ID: n.id, Config: n.config, OwnBroker: n.ownBroker(), Logger: n.logger, LogLevel: n.level, Dial: n.seams.Dial, Reach: n.mesh.Reach})
-	if len(host.Status().Voters) != 1 {
-		// The others may not be there yet, and need this node to be.
-		registering, cancel := context.WithCancel(context.Background())
-		var done sync.WaitGroup
-		done.Go(func() { n.registerController(registering) })
-		n.onUnwind(func() {
-			cancel()
-			done.Wait()
-		})
-		return nil
+	if alone {
+		if err := host.WaitActive(ctx); err != nil {
+			return err
+		}
+		if err := n.controllerAPI.Register(ctx, n.controllerRegistration()); err != nil {
+			return err
+		}
+		n.readiness.Met(readyVoter)
 	}
-	if err := host.WaitActive(ctx); err != nil {
-		return err
-	}
-	return n.controllerAPI.Register(ctx, n.controllerRegistration())
+	// In the background: the other voters may not have started yet, and need this node to.
+	joining, cancel := context.WithCancel(context.Background())
+	var done sync.WaitGroup
+	done.Go(func() { n.followMembership(joining) })
+	n.onUnwind(func() {
+		cancel()
+		done.Wait()
+	})
+	return nil
 }
 
-// registerController sees to it that the metadata log names this process among the controllers.
-func (n *node) registerController(ctx context.Context) {
-	told := ""
+// followMembership registers this controller once it votes, and keeps the readiness condition for its vote up to date.
+//
+// The registration is appended after the change that made this node a voter was committed. When the node has applied
+// it, every voter with a longer log knows that change too, so the quorum survives the loss of another voter.
+func (n *node) followMembership(ctx context.Context) {
+	markJoined := sync.OnceFunc(func() { close(n.joined) })
+	advice, logged := n.voteAdvice(), ""
+	accepted := false // the leader has committed the registration
 	for {
-		changed := n.host.Status().Changed()
-		if n.host.Committed().MetadataVersion() > 0 {
-			if c, ok := n.host.Committed().Controller(n.id); ok && c.IncarnationID == n.incarnation {
-				return
+		status := n.host.Status()
+		retry := time.After(registerInterval)
+		var err error
+		switch {
+		case !status.Voting:
+			n.readiness.NotMet(readyVoter, advice)
+			if len(status.Voters) == 0 && n.config.Bool("controller.quorum.auto.join.enable") {
+				err = n.requestVote(ctx)
 			}
-			if err := n.tellLeader(ctx); err != nil && err.Error() != told && ctx.Err() == nil {
-				told = err.Error()
-				n.logger.Debug("not registered with the active controller yet", "cause", err)
+		case n.controllerRegistered(status):
+			n.readiness.Met(readyVoter)
+			markJoined()
+			retry, accepted = nil, false
+		default:
+			n.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
+				"must be running, and `stele cluster voters list` must show this node's directory")
+			if !accepted {
+				err = n.tellLeader(ctx)
+				accepted = err == nil && n.host.Committed().MetadataVersion() >= metadata.LevelControllerRecords
 			}
+		}
+		if err != nil && err.Error() != logged && ctx.Err() == nil {
+			logged = err.Error()
+			n.logger.Debug("not registered with the active controller yet", "cause", err)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-n.host.Done():
 			return
-		case <-changed:
-		case <-time.After(registerInterval):
+		case <-status.Changed():
+		case <-retry:
 		}
 	}
+}
+
+// controllerRegistered reports whether this node has applied its own registration. Before KIP-919 there is none, and a
+// known leader is enough.
+func (n *node) controllerRegistered(status *quorum.Status) bool {
+	image := n.host.Committed()
+	if level := image.MetadataVersion(); level < metadata.LevelControllerRecords {
+		return level > 0 && status.LeaderID >= 0
+	}
+	c, ok := image.Controller(n.id)
+	return ok && c.IncarnationID == n.incarnation
+}
+
+// requestVote sends AddRaftVoter for this node to a random bootstrap server (KIP-853). Only the leader accepts it, and
+// only if no voter has this node id.
+func (n *node) requestVote(ctx context.Context) error {
+	servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+	if len(servers) == 0 {
+		return nil
+	}
+	self := n.identity()
+	req := kmsg.NewPtrAddRaftVoterRequest()
+	req.ClusterID, req.VoterID, req.VoterDirectoryID = &self.ClusterID, self.NodeID, self.DirectoryID
+	for _, e := range n.controllerEndpoints() {
+		req.Listeners = append(req.Listeners, kmsg.AddRaftVoterRequestListener{Name: e.Name, Host: e.Host, Port: e.Port})
+	}
+	resp, err := n.requestController(ctx, servers[mathrand.IntN(len(servers))], req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.AddRaftVoterResponse).ErrorCode)
+}
+
+// requestController sends one request to the controller at addr, over a new connection.
+func (n *node) requestController(ctx context.Context, addr string, req kmsg.Request) (kmsg.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.config.Duration("controller.quorum.request.timeout.ms"))
+	defer cancel()
+	conn, err := wire.Dial(ctx, n.seams.Dial, addr, wire.DialOptions{ClientID: fmt.Sprint("controller-", n.id)})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return conn.Request(ctx, req)
 }
 
 // registerInterval is how often a controller that is not registered tries to be.
@@ -290,14 +387,7 @@ func (n *node) tellLeader(ctx context.Context) error {
 	if addr == "" {
 		return errors.New("the quorum has no leader")
 	}
-	limited, cancel := context.WithTimeout(ctx, n.config.Duration("controller.quorum.request.timeout.ms"))
-	defer cancel()
-	conn, err := wire.Dial(limited, n.seams.Dial, addr, wire.DialOptions{ClientID: fmt.Sprint("controller-", n.id)})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	resp, err := conn.Request(limited, n.controllerRegistration())
+	resp, err := n.requestController(ctx, addr, n.controllerRegistration())
 	if err != nil {
 		return err
 	}

@@ -169,8 +169,11 @@ http.listen=127.0.0.1:%d
 log.dirs=%s
 default.replication.factor=%d
 offsets.topic.replication.factor=%d
+transaction.state.log.replication.factor=%d
+transaction.state.log.min.isr=%d
 min.insync.replicas=%d
-`, n.id, n.id, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics, filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)), copies, copies, max(1, copies-1))
+`, n.id, n.id, n.port, n.port+1, strings.Join(voters, ","), n.port+devMetrics, filepath.Join(c.o.dataDir, fmt.Sprintf("node-%d", n.id)),
+			copies, copies, copies, max(1, copies-1), max(1, copies-1))
 		have, err := os.ReadFile(n.settings())
 		switch {
 		case errors.Is(err, os.ErrNotExist):

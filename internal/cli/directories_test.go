@@ -232,3 +232,25 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		refuses(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
 	})
 }
+
+// The volume with the only voter's metadata log is not mounted. A new log would make strays of all other partitions.
+func TestEmptyMetadataDirectoryBesidePartitionsIsRejected(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	first, second := filepath.Join(dir, "a"), filepath.Join(dir, "b")
+	dirs := "log.dirs=" + first + "," + second
+	format(t, dir, dirs)
+	if err := os.Mkdir(filepath.Join(second, "orders-0"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.RemoveAll(first); err != nil {
+		t.Fatal(err)
+	}
+	n, err := startFor(t.Context(), dir, dirs)
+	if err == nil {
+		n.stop()
+	}
+	if err == nil || !strings.Contains(err.Error(), "holds partitions") {
+		t.Errorf("start: %v", err)
+	}
+}

@@ -125,6 +125,7 @@ func (e *env) events(ctx context.Context, reader *ledgerReader, o eventsOptions)
 			}
 		}
 		if told = gaps; !o.follow {
+			e.incomplete(reader.missing)
 			return nil
 		}
 		select {

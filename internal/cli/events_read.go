@@ -33,6 +33,7 @@ type ledgerReader struct {
 	offset  int64             // how far the topic was
 	given   map[string]int64  // the last sequence that was returned, by incarnation
 	groupOf map[string]string // by actor; "" for one that was seen in several groups
+	missing error             // why the last call of next could not read a broker or the topic
 }
 
 func newLedgerReader(client *kgo.Client) *ledgerReader {
@@ -45,7 +46,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
 	cluster, err := req.RequestWith(ctx, r.client)
-	if err != nil {
+	if r.missing = err; err != nil {
 		return nil, nil, failed("read events", err)
 	}
 	limited, cancel := context.WithTimeout(ctx, ledgerPatience)
@@ -58,7 +59,12 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	if t := cluster.Topics; len(t) == 1 && t[0].ErrorCode == 0 && len(t[0].Partitions) > 0 {
 		if events, err = r.readTopic(limited, &t[0]); err != nil {
 			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v", ledger.Topic, err))
+			if p := t[0].Partitions[0]; p.Leader < 0 || p.LeaderEpoch > 0 || !kerr.IsRetriable(err) { // not just created
+				r.unavailable(ledger.Topic, err)
+			}
 		}
+	} else {
+		r.missing = checkNoneFenced(limited, r.client) // without the topic, only each broker has its events
 	}
 	all.Wait()
 	for i, b := range cluster.Brokers {
@@ -70,6 +76,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 		})
 		events, r.rings[b.NodeID] = append(pages[i].Events, events...), last
 		if errs[i] != nil {
+			r.unavailable(fmt.Sprint("broker ", b.NodeID), errs[i])
 			errs[i] = failed(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
 			gaps = append(gaps, errs[i].Error())
 		} else if pages[i].Lost > 0 {
@@ -87,6 +94,14 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	}
 	slices.Sort(gaps)
 	return r.merge(events), gaps, nil
+}
+
+// unavailable records that a source of events failed. One that keeps none, or that the caller may not read, has not.
+func (r *ledgerReader) unavailable(source string, err error) {
+	denied := errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed)
+	if !denied && !errors.Is(err, errNoLedger) {
+		r.missing = errors.Join(r.missing, fmt.Errorf("the events of %s could not be read", source))
+	}
 }
 
 // merge puts events in order, drops those that were seen already, and names the group of a fetch that was out of range

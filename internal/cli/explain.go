@@ -154,6 +154,12 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 			return err
 		}
 		if !watch {
+			e.incomplete(reader.missing)
+			for _, p := range now.Partitions {
+				if !p.topicGone && p.HighWatermark < 0 {
+					e.incomplete(offsetsMissing(p.Topic))
+				}
+			}
 			return nil
 		}
 		before = &now

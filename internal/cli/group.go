@@ -12,6 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/coordinator"
 )
 
 func newGroup(e *env) *cobra.Command {
@@ -39,10 +43,22 @@ func newGroupList(e *env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				groups, err := admin.ListGroups(ctx, wanted...)
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				req := kmsg.NewPtrListGroupsRequest()
+				req.StatesFilter = wanted
+				shards, missing, err := requestCoordinators(ctx, client, "list groups", coordinator.GroupTopic, req,
+					func(resp kmsg.Response) int16 { return resp.(*kmsg.ListGroupsResponse).ErrorCode })
 				if err != nil {
-					return failed("list groups", err)
+					return err
+				}
+				e.incomplete(missing)
+				groups := kadm.ListedGroups{}
+				for _, shard := range shards {
+					for _, g := range shard.Resp.(*kmsg.ListGroupsResponse).Groups {
+						groups[g.Group] = kadm.ListedGroup{
+							Group: g.Group, State: g.GroupState, ProtocolType: g.ProtocolType, Coordinator: shard.Meta.NodeID,
+						}
+					}
 				}
 				type row struct {
 					Group        string `json:"group"`
@@ -124,13 +140,13 @@ func newGroupDescribe(e *env) *cobra.Command {
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, groups []string) error {
 			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				return describeEach(e, groups, e.showGroup, func(group string) (groupView, error) { return describeGroup(ctx, admin, group) })
+				return describeEach(e, groups, e.showGroup, func(group string) (groupView, error) { return e.describeGroup(ctx, admin, group) })
 			})
 		},
 	}
 }
 
-func describeGroup(ctx context.Context, admin *kadm.Client, group string) (groupView, error) {
+func (e *env) describeGroup(ctx context.Context, admin *kadm.Client, group string) (groupView, error) {
 	what := "describe group " + group
 	x, owner, err := membersOf(ctx, admin, what, group)
 	if err != nil {
@@ -161,7 +177,8 @@ func describeGroup(ctx context.Context, admin *kadm.Client, group string) (group
 	}
 	var ends kadm.ListedOffsets
 	if len(topics) > 0 {
-		if ends, err = settledOffsets(ctx, admin.ListEndOffsets, topics...); withLeaders(err) != nil {
+		var some *kadm.ShardErrors
+		if ends, err = settledOffsets(ctx, admin.ListEndOffsets, topics...); err != nil && !errors.As(err, &some) {
 			return groupView{}, failed(what, err)
 		}
 	}
@@ -176,6 +193,8 @@ func describeGroup(ctx context.Context, admin *kadm.Client, group string) (group
 			if offset.At >= 0 {
 				row.Lag = max(end.Offset-offset.At, 0)
 			}
+		} else if gone, _ := ends.Lookup(offset.Topic, -1); !isNotThere(gone.Err) {
+			e.incomplete(offsetsMissing(offset.Topic))
 		}
 		view.Offsets = append(view.Offsets, row)
 	}
@@ -239,14 +258,14 @@ func newGroupDelete(e *env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, groups []string) error {
 			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
 				results, err := admin.DeleteGroups(ctx, groups...)
-				if err != nil {
+				if err != nil && len(results) == 0 {
 					return failed("delete groups", err)
 				}
 				var errs []error
 				var deleted []string
 				for _, group := range groups {
-					if result := results[group]; result.Err != nil {
-						errs = append(errs, failed("delete group "+group, result.Err))
+					if result, ok := results[group]; !ok || result.Err != nil {
+						errs = append(errs, failed("delete group "+group, cmp.Or(result.Err, err)))
 					} else {
 						deleted = append(deleted, group)
 					}
@@ -396,12 +415,13 @@ func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, 
 	wanted := map[topicPartition]offsetTarget{}
 	var problem error
 	ends.Each(func(end kadm.ListedOffset) {
-		if end.Err != nil {
-			problem = failed("look up offsets of topic "+end.Topic, end.Err)
+		start, _ := starts.Lookup(end.Topic, end.Partition)
+		found, ok := listed.Lookup(end.Topic, end.Partition)
+		if err := cmp.Or(end.Err, start.Err, found.Err); err != nil {
+			problem = failed("look up offsets of topic "+end.Topic, err)
 			return
 		}
 		key := topicPartition{Topic: end.Topic, Partition: end.Partition}
-		start, _ := starts.Lookup(end.Topic, end.Partition)
 		at := offsetTarget{Offset: end.Offset, LeaderEpoch: -1}
 		switch {
 		case relative:
@@ -413,7 +433,7 @@ func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, 
 		case fixed >= 0:
 			at.Offset = fixed
 		default:
-			if found, ok := listed.Lookup(end.Topic, end.Partition); ok && found.Offset >= 0 {
+			if ok && found.Offset >= 0 {
 				at = offsetTarget{Offset: found.Offset, LeaderEpoch: found.LeaderEpoch}
 			}
 		}

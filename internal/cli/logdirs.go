@@ -54,7 +54,7 @@ func newClusterLogDirs(e *env) *cobra.Command {
 			defer client.Close()
 			ctx, cancel := context.WithTimeout(cmd.Context(), requestTimeout)
 			defer cancel()
-			views, err := describeLogDirs(ctx, client)
+			views, err := e.describeLogDirs(ctx, client)
 			if err != nil {
 				return d.explain(err)
 			}
@@ -103,7 +103,9 @@ func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []brokerView
 	return append([]logDirView{}, slices.Concat(found...)...), slices.DeleteFunc(wrong, func(err error) bool { return err == nil })
 }
 
-func describeLogDirs(ctx context.Context, client *kgo.Client) ([]logDirView, error) {
+func (e *env) describeLogDirs(ctx context.Context, client *kgo.Client) ([]logDirView, error) {
+	e.incomplete(checkNoneFenced(ctx, client))
+	var errs []error
 	views := []logDirView{}
 	for _, shard := range client.RequestSharded(ctx, kmsg.NewPtrDescribeLogDirsRequest()) {
 		err := shard.Err
@@ -112,12 +114,17 @@ func describeLogDirs(ctx context.Context, client *kgo.Client) ([]logDirView, err
 			err = kerr.ErrorForCode(resp.ErrorCode)
 		}
 		if err != nil {
-			return nil, failed(fmt.Sprintf("show the log directories of broker %d", shard.Meta.NodeID), err)
+			errs = append(errs, failed(fmt.Sprintf("show the log directories of broker %d", shard.Meta.NodeID), err))
+			continue
 		}
 		for _, dir := range resp.Dirs {
 			views = append(views, newLogDirView(shard.Meta.NodeID, &dir))
 		}
 	}
+	if len(views) == 0 && len(errs) > 0 {
+		return nil, errs[0]
+	}
+	e.incomplete(errs...)
 	slices.SortStableFunc(views, func(a, b logDirView) int { return int(a.Broker) - int(b.Broker) })
 	return views, nil
 }

@@ -25,6 +25,7 @@ const (
 	readyStarted  = "start"
 	readyMetadata = "metadata directory"
 	readyBroker   = "broker"
+	readyVoter    = "voter"
 )
 
 // listenHTTP opens the listener for metrics, health and profiles, first of all, so that
@@ -43,6 +44,11 @@ func (n *node) listenHTTP() error {
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
 	endpoint, err := telemetry.Start(addr, pages)
+	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
+		// Kafka's configurations for several nodes on one machine do not know this port.
+		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)
+		return nil
+	}
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("http.listen: %s is in use by another process; stop it, or give this node another with --set http.listen=host:port (empty: none)", addr)
 	}

@@ -71,6 +71,9 @@ type node struct {
 	http      *telemetry.Endpoint
 	readiness *telemetry.Readiness
 	running   atomic.Bool // all parts above are there for good
+
+	joined        chan struct{} // closed when the node first has its vote; at once if it is no controller
+	repairsLogged []string      // by warnOfTooFewReplicas
 }
 
 // startNode brings a node up to the point where its broker registers. Whatever is
@@ -98,10 +101,11 @@ func startNodeOn(ctx context.Context, c *config.Broker, logger *slog.Logger, lev
 
 func (n *node) start(ctx context.Context) (err error) {
 	c := n.config
+	n.joined = make(chan struct{})
 	if err := refuseUnprotected(c); err != nil {
 		return err
 	}
-	if n.plan, err = broker.PlanDirectories(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id")); err != nil {
+	if err := n.planDirectories(); err != nil {
 		return err
 	}
 	if n.takeover, err = n.surveyKafka(ctx); err != nil {
@@ -124,6 +128,8 @@ func (n *node) start(ctx context.Context) (err error) {
 		if err := n.startQuorum(ctx); err != nil {
 			return err
 		}
+	} else {
+		close(n.joined)
 	}
 	if c.HasRole("broker") {
 		if err := n.startBroker(); err != nil {
@@ -215,6 +221,7 @@ func (n *node) openDirectories() error {
 		return err
 	}
 	n.dirs = dirs
+	n.plan.Exclude(dirs.Offline())
 	n.onUnwind(func() {
 		// A node that did not get as far as to register has changed nothing: the last clean stop is still that.
 		if err := dirs.Close(context.Background(), n.cleanBrokerEpoch()); err != nil {
@@ -246,15 +253,15 @@ func (n *node) cleanBrokerEpoch() int64 {
 	return -1
 }
 
-// bound is a listener's address as clients should use it, with the port it got.
+// bound returns a listener as it is advertised: with the bound port for port 0, and the host name for a wildcard.
 func (n *node) bound(l config.Listener) config.Listener {
 	if l.Port == 0 && n.server != nil {
 		if addr, ok := n.server.Addr(l.Name).(*net.TCPAddr); ok {
 			l.Port = uint16(addr.Port)
 		}
 	}
-	if l.Host == "" || l.Host == "0.0.0.0" || l.Host == "::" {
-		l.Host = "127.0.0.1"
+	if l.Wildcard() {
+		l.Host = hostName()
 	}
 	return l
 }
@@ -295,13 +302,14 @@ func (n *node) controllers() ([]broker.Controller, error) {
 	for _, voter := range voters {
 		controllers = append(controllers, broker.Controller{ID: voter.ID, Addr: net.JoinHostPort(voter.Host, strconv.Itoa(int(voter.Port)))})
 	}
-	for _, addr := range n.config.List("controller.quorum.bootstrap.servers") {
+	servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+	for _, addr := range servers {
 		controllers = append(controllers, broker.Controller{ID: -1, Addr: addr})
 	}
 	if len(controllers) == 0 && n.host != nil {
-		for _, e := range n.controllerEndpoints() {
-			controllers = append(controllers, broker.Controller{ID: n.id, Addr: net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))})
-		}
+		// The bound address, because the advertised one need not be reachable from this machine.
+		own := n.server.Addr(n.config.ControllerListeners()[0].Name)
+		controllers = append(controllers, broker.Controller{ID: n.id, Addr: own.String()})
 	}
 	return controllers, nil
 }
@@ -472,6 +480,7 @@ func (n *node) publish(image *metadata.Image, delta *metadata.Delta) error {
 		}
 	}
 	n.cordon(image)
+	n.warnOfTooFewReplicas(image)
 	own := broker.Settings(image, n.config, n.id)
 	n.dirs.SetRoomLimits(log.RoomLimits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
 	n.replicas.Apply(image, delta)
@@ -547,6 +556,9 @@ func (n *node) ready(ctx context.Context) error {
 		}
 		n.readiness.Met(readyStarted)
 		return nil
+	}
+	if err := n.awaitQuorum(ctx); err != nil {
+		return err
 	}
 	if err := n.broker.Ready(ctx); err != nil {
 		return err

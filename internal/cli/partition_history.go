@@ -66,7 +66,7 @@ Apache Kafka tells the epochs, their offsets and the times of their first record
 				return usagef("partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3", args[1])
 			}
 			return e.atCluster(cmd, func(ctx context.Context, client *kgo.Client) error {
-				h, err := historyOf(ctx, client, topicPartition{args[0], int32(partition)})
+				h, err := e.historyOf(ctx, client, topicPartition{args[0], int32(partition)})
 				if err != nil {
 					return err
 				}
@@ -76,7 +76,7 @@ Apache Kafka tells the epochs, their offsets and the times of their first record
 	}
 }
 
-func historyOf(ctx context.Context, client *kgo.Client, at topicPartition) (*partitionHistory, error) {
+func (e *env) historyOf(ctx context.Context, client *kgo.Client, at topicPartition) (*partitionHistory, error) {
 	what := fmt.Sprintf("history of %s-%d", at.Topic, at.Partition)
 	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, at.Topic)
 	if err == nil {
@@ -92,9 +92,12 @@ func historyOf(ctx context.Context, client *kgo.Client, at topicPartition) (*par
 	h := &partitionHistory{Topic: at.Topic, Partition: at.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: orEmpty(p.ISR), Events: []*ledger.Event{}}
 	h.epoch(p.LeaderEpoch).Leader = p.Leader
 	var events []*ledger.Event
-	events, h.Gaps = newLedgerReader(client).evidence(ctx)
+	reader := newLedgerReader(client)
+	events, h.Gaps = reader.evidence(ctx)
+	e.incomplete(reader.missing)
 	if err := h.readEpochs(ctx, client, topicIDPartition{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
 		h.Gaps = append(h.Gaps, failed("ask the leader for the offsets of epochs", err).Error())
+		e.incomplete(offsetsMissing(at.Topic))
 	}
 	for _, e := range eventsOfLog(events, at) {
 		switch epoch := int32(numberIn(e, "leaderEpoch")); e.Kind {

@@ -282,26 +282,20 @@ func TestControllersRegisterWithTheActiveOne(t *testing.T) {
 	}
 }
 
-// A voter whose disk was emptied is told by the others that the quorum is there without it, and has no vote; removed and
-// added again under its new directory it has one, and the quorum can do without another. M-056's rows on the way.
+// A voter whose disk was emptied is replaced automatically, and is ready only then. It can also be removed and added by
+// hand (M-056).
 func TestEmptiedVoterIsReplaced(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
 	tr.start(1, 2, 3)
 	tr.ok("topic", "create", "kept", "--partitions", "3", "--replication-factor", "3")
+	old := tr.nodes[3].identity().DirectoryID.String()
 	tr.stop(3)
 	if err := os.RemoveAll(tr.dataDir(3)); err != nil {
 		t.Fatal(err)
 	}
-	var said bytes.Buffer
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	if err := tr.try(ctx, 3, &said); err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(said.String(), "this controller has no vote") {
-		t.Errorf("the emptied voter says nothing:\n%s", said.String())
-	}
+	tr.start(3)
+	until(t, "node 3 is ready", func() bool { return len(tr.nodes[3].readiness.Missing()) == 0 })
 	voters := func() map[string]string {
 		t.Helper()
 		found := map[string]string{}
@@ -312,7 +306,9 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 		}
 		return found
 	}
-	old := voters()["3"]
+	if now := voters(); now["3"] != tr.nodes[3].identity().DirectoryID.String() {
+		t.Fatalf("node 3 is ready without a vote: %v", now)
+	}
 	controller := fmt.Sprintf("127.0.0.1:%d", tr.ports[3])
 	fails := func(word string, args ...string) {
 		t.Helper()
@@ -379,7 +375,7 @@ func TestDynamicQuorum(t *testing.T) {
 	tr.awaitFenced(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
 	for _, command := range []string{"topic describe kept", "events --warnings"} {
-		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(tr.ok(strings.Fields(command)...), "acks=all are refused"); {
+		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "", strings.Fields(command)...).out, "acks=all are refused"); {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s does not say that too few are in sync", command)
 			}

@@ -173,6 +173,11 @@ func newReassignList(e *env) *cobra.Command {
 				if err != nil {
 					return err
 				}
+				for _, m := range l.inProgress().Partitions {
+					if l.size(m) < 0 {
+						e.incomplete(fmt.Errorf("the progress of %s is unknown: no leader reported its size", m))
+					}
+				}
 				return e.showMoves(l.view(l.inProgress()))
 			})
 		},

@@ -46,6 +46,8 @@ type env struct {
 	bootstrap     []string
 	commandConfig string
 	output        string
+
+	missing []string // from the result; see incomplete
 }
 
 // Execute runs one command line and returns the exit status.
@@ -68,6 +70,9 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	root.SetOut(output)
 	root.SetErr(errOut)
 	err := root.ExecuteContext(ctx)
+	if err == nil && len(e.missing) > 0 {
+		err = fmt.Errorf("the result is incomplete: %s", strings.Join(e.missing, "; "))
+	}
 	if err == nil || output.closed {
 		return exitDone
 	}

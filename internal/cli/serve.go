@@ -116,24 +116,28 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	}
 	n.announce()
 	n.warnOfOverriddenSettings()
-	logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", time.Since(started).Round(time.Millisecond).String())
 
-	var failure error
 	failed := make(<-chan error)
 	if n.broker != nil {
 		failed = n.broker.Failed()
 	}
-	select {
-	case <-ctx.Done():
-		logger.Info("stopping")
-		n.stop()
-		logger.Info("stopped")
-	case failure = <-n.failed:
+	for joined := n.joined; ; joined = nil {
+		select {
+		case <-joined:
+			took := time.Since(started).Round(time.Millisecond)
+			logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", took.String())
+			continue
+		case <-ctx.Done():
+			logger.Info("stopping")
+			n.stop()
+			logger.Info("stopped")
+			return nil
+		case err = <-n.failed:
+		case err = <-failed:
+		}
 		n.unwind()
-	case failure = <-failed:
-		n.unwind()
+		return err
 	}
-	return failure
 }
 
 // announce says what each listener tells clients, and tries whether that is true from

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/telemetry"
@@ -199,7 +201,10 @@ func formatStorage(c *config.Broker, level metadata.Level, again, standalone boo
 	if standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
 		return nil, "", usagef("--standalone is for a controller that begins alone: process.roles must have controller, and controller.quorum.voters name no others")
 	}
-	if n.plan, err = broker.PlanDirectories(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id")); err != nil {
+	if err := n.planDirectories(); err != nil {
+		return nil, "", err
+	}
+	if err := errors.Join(slices.Collect(maps.Values(n.plan.Failed))...); err != nil && !again {
 		return nil, "", err
 	}
 	formatted = n.plan.Fresh()
@@ -219,5 +224,41 @@ func formatStorage(c *config.Broker, level metadata.Level, again, standalone boo
 		}
 	}
 	defer n.unwind()
-	return formatted, n.plan.ClusterID, n.openDirectories()
+	if err := n.openDirectories(); err != nil {
+		return nil, "", err
+	}
+	if offline := n.dirs.Offline(); len(offline) > 0 && !again {
+		return nil, "", fmt.Errorf("format %v: not writable; the other directories were formatted", offline)
+	}
+	return append([]string{}, n.plan.Fresh()...), n.plan.ClusterID, nil
+}
+
+// planDirectories inspects the data directories, and rejects a format that would give the node the wrong cluster.
+func (n *node) planDirectories() (err error) {
+	c := n.config
+	n.plan, err = broker.PlanDirectories(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id"))
+	if err != nil || !n.plan.FormatsQuorum() {
+		return err
+	}
+	if !c.HasRole("controller") {
+		if c.String("cluster.id") == "" && len(n.plan.Fresh()) == len(n.plan.IDs) {
+			return errors.New("a new broker must know its cluster: set cluster.id to the id that " +
+				"`stele storage info` shows on a controller")
+		}
+		return nil
+	}
+	if len(c.List("controller.quorum.voters")) > 1 || n.joinsDynamicQuorum() {
+		return nil
+	}
+	// The only voter would start an empty metadata log, and then rename all its partitions as strays.
+	for _, dir := range c.LogDirs() {
+		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
+		for _, entry := range entries {
+			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && tp.Topic != quorum.TopicName {
+				return fmt.Errorf("metadata directory %s is empty, but %s holds partitions: mount or restore it, "+
+					"or set metadata.log.dir to the directory with the metadata log", n.plan.MetadataDir, dir)
+			}
+		}
+	}
+	return nil
 }

@@ -222,6 +222,7 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 	tr := newTrio(t)
 	tr.apart = true
 	tr.start(1, 2, 3)
+	tr.stop(2) // without a majority, nothing is replaced
 	tr.stop(3)
 	if err := os.RemoveAll(tr.dataDir(3)); err != nil {
 		t.Fatal(err)
@@ -239,7 +240,7 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if missing := strings.Join(n.readiness.Missing(), "\n"); !strings.Contains(missing, "start: this controller has no vote") || !strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
+		if missing := strings.Join(n.readiness.Missing(), "\n"); !strings.Contains(missing, "voter: this controller has no vote") || !strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
 			t.Errorf("%s: /readyz says %q", when, missing)
 		}
 		n.stop()

@@ -52,8 +52,11 @@ func (e *TakeoverError) Error() string {
 // surveyKafka looks whether the metadata directory is Apache Kafka's, and if so at all that is there. It is nil where
 // nothing is to be taken over. The directories stay locked until release.
 func (n *node) surveyKafka(ctx context.Context) (_ *takeover, err error) {
-	if !n.config.HasRole("controller") || n.plan.FormatsQuorum() {
+	if n.plan.FormatsQuorum() {
 		return nil, nil
+	}
+	if !n.config.HasRole("controller") {
+		return nil, n.surveyKafkaBroker()
 	}
 	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
 	if err != nil || found == nil {
@@ -61,6 +64,9 @@ func (n *node) surveyKafka(ctx context.Context) (_ *takeover, err error) {
 	}
 	t := &takeover{fs: n.fs, self: n.identity(), log: found, logDirs: n.config.LogDirs(), ids: map[metadata.UUID]string{}, otherGroups: map[string]bool{}}
 	for dir, id := range n.plan.IDs {
+		if slices.Contains(n.plan.Fresh(), dir) {
+			continue // holds nothing, and may be missing or read-only
+		}
 		t.ids[id] = dir
 		t.dirs = append(t.dirs, dir)
 	}
@@ -95,6 +101,57 @@ func (n *node) surveyKafka(ctx context.Context) (_ *takeover, err error) {
 		return nil, &TakeoverError{Dir: n.plan.MetadataDir, Problems: t.problems}
 	}
 	return t, nil
+}
+
+// surveyedName is the file in a Kafka broker's copy of the metadata log that holds the end offset at which the takeover
+// checks passed. A Stele broker does not update that copy, so the checks apply again only after Kafka has.
+const surveyedName = "takeover-checked"
+
+// surveyKafkaBroker runs the takeover checks for a node with only the broker role, on the replicas in its directories.
+// It uses Kafka's local copy of the metadata log; the replica manager checks the current metadata again.
+func (n *node) surveyKafkaBroker() error {
+	found, err := quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id)
+	if err != nil {
+		n.logger.Warn("takeover checks skipped: the local copy of the metadata log cannot be read", "cause", err)
+	}
+	if err != nil || found == nil {
+		return nil
+	}
+	marker, checked := filepath.Join(found.Dir, surveyedName), fmt.Sprintln(found.EndOffset)
+	if text, err := vfs.ReadFile(n.fs, marker); err == nil && string(text) == checked {
+		return nil
+	}
+	t := &takeover{fs: n.fs, dirs: []string{n.plan.MetadataDir}, otherGroups: map[string]bool{}}
+	if err := t.lock(); err != nil {
+		return err
+	}
+	defer t.release()
+	for _, dir := range n.config.LogDirs() {
+		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
+		for _, entry := range entries {
+			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && entry.IsDir() {
+				t.checkNotTiered(found.Image, tp.Topic)
+				if err := t.contents(tp.Topic, entry.Name(), filepath.Join(dir, entry.Name())); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	if len(t.problems) > 0 {
+		slices.Sort(t.problems)
+		return &TakeoverError{Dir: n.plan.MetadataDir, Problems: slices.Compact(t.problems)}
+	}
+	t.metadataKept(found.Image)
+	for _, what := range t.kept {
+		n.logger.Warn("kept, and not served by this version", "what", what)
+	}
+	return vfs.WriteFileAtomic(n.fs, marker, []byte(checked))
+}
+
+func (t *takeover) checkNotTiered(img *metadata.Image, topic string) {
+	if img.Tiered(topic) {
+		t.problem("topic %s keeps records in remote storage (remote.storage.enable), which this version does not read", topic)
+	}
 }
 
 // lock keeps Kafka and others out. A lock file that was not there goes again with release.
@@ -160,9 +217,7 @@ func (t *takeover) survey(ctx context.Context) error {
 	}
 	t.metadataKept(img)
 	for _, topic := range img.Topics().All() {
-		if v, _ := img.ConfigValue(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}, "remote.storage.enable"); v == "true" {
-			t.problem("topic %s keeps records in remote storage (remote.storage.enable), which this version does not read", topic.Name)
-		}
+		t.checkNotTiered(img, topic.Name)
 		for _, p := range topic.Partitions().All() {
 			if err := ctx.Err(); err != nil {
 				return err
@@ -249,7 +304,12 @@ func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error
 		}
 		return nil
 	}
-	switch topic.Name {
+	return t.contents(topic.Name, name, dir)
+}
+
+// contents checks the records of the partition in dir, if it belongs to a coordinator's topic.
+func (t *takeover) contents(topic, name, dir string) error {
+	switch topic {
 	case "__consumer_offsets":
 		return t.groups(name, dir)
 	case "__transaction_state":

@@ -203,13 +203,13 @@ func newTopicDescribe(e *env) *cobra.Command {
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			return e.lookAt(cmd, func(ctx context.Context, client *kgo.Client) error {
 				admin := kadm.NewClient(client)
-				return describeEach(e, topics, e.showTopic, func(topic string) (topicView, error) { return describeTopic(ctx, admin, topic) })
+				return describeEach(e, topics, e.showTopic, func(topic string) (topicView, error) { return e.describeTopic(ctx, admin, topic) })
 			})
 		},
 	}
 }
 
-func describeTopic(ctx context.Context, admin *kadm.Client, topic string) (topicView, error) {
+func (e *env) describeTopic(ctx context.Context, admin *kadm.Client, topic string) (topicView, error) {
 	what := "describe topic " + topic
 	details, err := admin.ListTopicsWithInternal(ctx, topic)
 	if err != nil {
@@ -259,6 +259,9 @@ func describeTopic(ctx context.Context, admin *kadm.Client, topic string) (topic
 		}
 		if end, ok := ends.Lookup(topic, p.Partition); ok && end.Err == nil {
 			partition.HighWatermark = end.Offset
+		}
+		if partition.LogStartOffset < 0 || partition.HighWatermark < 0 {
+			e.incomplete(offsetsMissing(topic))
 		}
 		view.Partitions = append(view.Partitions, partition)
 	}

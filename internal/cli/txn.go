@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/server"
 )
 
@@ -41,19 +42,9 @@ type txnAdmin struct {
 }
 
 func (e *env) txnAdmin(cmd *cobra.Command, work func(ctx context.Context, a txnAdmin) error) error {
-	client, d, err := e.connect(cmd.Flags())
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	ctx, cancel := d.guard(cmd.Context())
-	defer cancel()
-	ctx, stop := context.WithTimeout(ctx, 2*requestTimeout)
-	defer stop()
-	if err := work(ctx, txnAdmin{kadm.NewClient(client), client}); err != nil {
-		return d.explain(err)
-	}
-	return nil
+	return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		return work(ctx, txnAdmin{kadm.NewClient(client), client})
+	})
 }
 
 // txnStates are the states of transactional ids, as Kafka names them.
@@ -94,10 +85,11 @@ func newTxnList(e *env) *cobra.Command {
 				req.TransactionalIDPattern = &pattern
 			}
 			return e.txnAdmin(cmd, func(ctx context.Context, a txnAdmin) error {
-				rows, err := a.list(ctx, req)
+				rows, missing, err := a.list(ctx, req)
 				if err != nil {
 					return err
 				}
+				e.incomplete(missing)
 				t := table{header: []string{"TRANSACTIONAL ID", "STATE", "PRODUCER", "COORDINATOR"}}
 				for _, r := range rows {
 					t.add(r.ID, r.State, r.ProducerID, r.Coordinator)
@@ -114,24 +106,18 @@ func newTxnList(e *env) *cobra.Command {
 	return cmd
 }
 
-// list asks every broker: each knows of those that it coordinates.
-func (a txnAdmin) list(ctx context.Context, req *kmsg.ListTransactionsRequest) ([]listedTxn, error) {
-	const what = "list transactions"
-	rows := []listedTxn{}
-	for _, shard := range a.client.RequestSharded(ctx, req) {
-		if shard.Err != nil {
-			return nil, failed(what, shard.Err)
-		}
-		resp := shard.Resp.(*kmsg.ListTransactionsResponse)
-		if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-			return nil, failed(what, err)
-		}
-		for _, s := range resp.TransactionStates {
+// list returns the transactional ids of all coordinators. missing is why some may be absent.
+func (a txnAdmin) list(ctx context.Context, req *kmsg.ListTransactionsRequest) (rows []listedTxn, missing, err error) {
+	shards, missing, err := requestCoordinators(ctx, a.client, "list transactions", coordinator.TransactionTopic, req,
+		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListTransactionsResponse).ErrorCode })
+	rows = []listedTxn{}
+	for _, shard := range shards {
+		for _, s := range shard.Resp.(*kmsg.ListTransactionsResponse).TransactionStates {
 			rows = append(rows, listedTxn{s.TransactionalID, s.TransactionState, s.ProducerID, shard.Meta.NodeID})
 		}
 	}
 	slices.SortFunc(rows, func(a, b listedTxn) int { return strings.Compare(a.ID, b.ID) })
-	return rows, nil
+	return rows, missing, err
 }
 
 // txnView is one transactional id. -1 and "" stand for what is not known.
@@ -327,7 +313,10 @@ func (a txnAdmin) held(ctx context.Context, topics []string, atLeast time.Durati
 	return rows, a.owners(ctx, rows, atLeast)
 }
 
-// owners fills in who is behind open transactions.
+var errOwnerUnknown = errors.New("cannot tell whether the transaction hangs")
+
+// owners fills in the transactional id and client of open transactions. It returns errOwnerUnknown if a producer may
+// belong to a coordinator that is down.
 func (a txnAdmin) owners(ctx context.Context, rows []heldView, atLeast time.Duration) error {
 	if len(rows) == 0 {
 		return nil
@@ -338,7 +327,7 @@ func (a txnAdmin) owners(ctx context.Context, rows []heldView, atLeast time.Dura
 			req.ProducerIDFilters = append(req.ProducerIDFilters, r.ProducerID)
 		}
 	}
-	listed, err := a.list(ctx, req)
+	listed, missing, err := a.list(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -364,6 +353,9 @@ func (a txnAdmin) owners(ctx context.Context, rows []heldView, atLeast time.Dura
 				}
 				continue
 			}
+		}
+		if !known && missing != nil {
+			return fmt.Errorf("%w for producer %d: %w", errOwnerUnknown, r.ProducerID, missing)
 		}
 		r.Hanging = r.AgeMs >= atLeast.Milliseconds()
 	}
@@ -417,7 +409,7 @@ func parsePartition(text string) (int32, error) {
 func (a txnAdmin) abort(ctx context.Context, tp topicPartition, producer int64, force bool) error {
 	what := fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
 	rows, err := a.held(ctx, []string{tp.Topic}, 0)
-	if err != nil {
+	if err != nil && !(force && errors.Is(err, errOwnerUnknown)) {
 		return err
 	}
 	at := slices.IndexFunc(rows, func(r heldView) bool { return r.Partition == tp.Partition && r.ProducerID == producer })

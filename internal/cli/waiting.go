@@ -2,13 +2,11 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -80,18 +78,4 @@ func whyStuck(ctx context.Context, client *kgo.Client, topic string) string {
 		}
 	}
 	return ""
-}
-
-// withLeaders lets pass that offsets could not be listed of partitions without a leader: those of the others were.
-func withLeaders(err error) error {
-	var shards *kadm.ShardErrors
-	if !errors.As(err, &shards) {
-		return err
-	}
-	for _, shard := range shards.Errs {
-		if !errors.Is(shard.Err, kerr.LeaderNotAvailable) {
-			return err
-		}
-	}
-	return nil
 }

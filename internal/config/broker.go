@@ -19,7 +19,7 @@ var coreDefs = []Def{
 	{Name: "http.listen", Type: String, Default: new("127.0.0.1:9644"), Doc: "Stele's own: address for metrics, health, profiles and console; empty for none."},
 	{Name: "ledger.topic.enable", Type: Boolean, Default: new("true"), Doc: "Stele's own: whether this broker creates the internal topic __stele_events and retains its events there. Without it `stele events` shows what the broker holds in memory."},
 	{Name: "metrics.max.topics", Type: Int, Default: new("500"), Check: atLeast(0), Doc: "Stele's own: most topics that have series of their own in /metrics, the busiest first. What all topics do together is told in any case."},
-	{Name: "initial.broker.registration.timeout.ms", Type: Int, Default: new("60000"), Doc: "The process exits when it could not register within this time."},
+	{Name: "initial.broker.registration.timeout.ms", Type: Int, Default: new("60000"), Doc: "The process exits when it could not register within this time. On a node that is also a controller, the time starts when the quorum has a leader."},
 	{Name: "leader.imbalance.check.interval.seconds", Type: Long, Default: new("300"), Check: atLeast(1), Doc: "Time between two looks for leaders that are not the preferred replica."},
 	{Name: "leader.imbalance.per.broker.percentage", Internal: true, Type: Int, Default: new("10"), Accepted: true, Doc: "Has no effect; every imbalance counts."},
 	{Name: "max.request.partition.size.limit", Type: Int, Default: new("2000"), Check: atLeast(1), Doc: "Most partitions in one DescribeTopicPartitions answer."},

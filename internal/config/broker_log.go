@@ -59,7 +59,7 @@ var quorumDefs = []Def{
 	{Name: "controller.performance.always.log.threshold.ms", Type: Long, Default: new("2000"), Check: atLeast(0), Accepted: true, Internal: true, Doc: "Not used."},
 	{Name: "controller.performance.sample.period.ms", Type: Long, Default: new("60000"), Check: atLeast(100), Accepted: true, Internal: true, Doc: "Not used."},
 	{Name: "controller.quorum.append.linger.ms", Type: Int, Default: new("25"), Check: atLeast(0), Accepted: true, Doc: "Not used: records are appended at once."},
-	{Name: "controller.quorum.auto.join.enable", Type: Boolean, Default: new("false"), Accepted: true, Doc: "Let a controller that is no voter add itself."},
+	{Name: "controller.quorum.auto.join.enable", Type: Boolean, Default: new("false"), Doc: "A controller with a new metadata directory adds itself to the quorum at controller.quorum.bootstrap.servers."},
 	{Name: "controller.quorum.bootstrap.servers", Type: List, Default: new(""), Doc: "Controllers to ask for the active one."},
 	{Name: "controller.quorum.election.backoff.max.ms", Type: Int, Default: new("1000"), Accepted: true, Doc: "Longest pause before a new election."},
 	{Name: "controller.quorum.election.timeout.ms", Type: Int, Default: new("1000"), Doc: "Silence after which a voter stands for election."},

@@ -47,7 +47,6 @@ func text(s *string) string {
 // ours are the settings whose default is Stele's own.
 var ours = map[string]bool{
 	"node.id": true, "process.roles": true, "listeners": true, "controller.listener.names": true, "log.dir": true, "log.dirs": true,
-	"offsets.topic.replication.factor": true, "transaction.state.log.replication.factor": true, "transaction.state.log.min.isr": true,
 	"share.coordinator.state.topic.replication.factor": true, "share.coordinator.state.topic.min.isr": true,
 }
 

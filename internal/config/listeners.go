@@ -26,6 +26,12 @@ func (l Listener) Address() string {
 	return host + ":" + strconv.Itoa(int(l.Port))
 }
 
+// Wildcard reports whether the listener binds every address of the machine, and so names none that others could use.
+func (l Listener) Wildcard() bool {
+	addr, err := netip.ParseAddr(l.Host)
+	return l.Host == "" || err == nil && addr.IsUnspecified()
+}
+
 // ParseListeners reads a list of NAME://host:port. Names are compared in upper case and must be unique.
 func ParseListeners(text string) ([]Listener, error) {
 	var out []Listener
@@ -108,8 +114,15 @@ func (b *Broker) isControllerListener(name string) bool {
 // ClientListeners returns the endpoints that clients and brokers connect to.
 func (b *Broker) ClientListeners() []Listener { return b.listeners(false) }
 
-// ControllerListeners returns the endpoints of the controller.
-func (b *Broker) ControllerListeners() []Listener { return b.listeners(true) }
+// ControllerListeners returns the endpoints of the controller in the order of controller.listener.names. Other nodes
+// connect to the first.
+func (b *Broker) ControllerListeners() []Listener {
+	listeners, names := b.listeners(true), SplitList(trimmedUpper(b.String("controller.listener.names")))
+	slices.SortFunc(listeners, func(x, y Listener) int {
+		return slices.Index(names, x.Name) - slices.Index(names, y.Name)
+	})
+	return listeners
+}
 
 func (b *Broker) listeners(controller bool) []Listener {
 	all, _ := ParseListeners(b.String("listeners"))
@@ -117,7 +130,7 @@ func (b *Broker) listeners(controller bool) []Listener {
 }
 
 // AdvertisedListeners returns what clients are told to connect to: advertised.listeners, or else the
-// client listeners. Where they bind port 0, the caller puts in the port it got.
+// client listeners. The caller replaces port 0 by the bound port, and a wildcard by the host name.
 func (b *Broker) AdvertisedListeners() []Listener {
 	text, ok := b.values().Text("advertised.listeners")
 	if !ok {
@@ -127,27 +140,45 @@ func (b *Broker) AdvertisedListeners() []Listener {
 	return slices.DeleteFunc(all, func(l Listener) bool { return b.isControllerListener(l.Name) })
 }
 
-// AdvertisedControllers returns what brokers and other controllers are told to connect to: each controller listener as
-// advertised.listeners has it, or else as it is bound. Where it binds port 0, the caller puts in the port it got.
+// AdvertisedControllers returns the endpoints at which other nodes reach this controller: each controller listener as
+// advertised.listeners has it, or else as it is bound. A wildcard becomes this node's address in
+// controller.quorum.voters. The caller replaces port 0 by the bound port, and a remaining wildcard by the host name.
 func (b *Broker) AdvertisedControllers() []Listener {
 	listeners := b.ControllerListeners()
 	text, _ := b.values().Text("advertised.listeners")
 	advertised, _ := ParseListeners(text)
+	voters, _ := b.QuorumVoters()
+	self := slices.IndexFunc(voters, func(v QuorumVoter) bool { return int(v.ID) == b.Int("node.id") })
 	for i, l := range listeners {
 		if at := slices.IndexFunc(advertised, func(a Listener) bool { return a.Name == l.Name }); at >= 0 {
 			listeners[i] = advertised[at]
+		}
+		if self >= 0 && listeners[i].Wildcard() {
+			listeners[i].Host = voters[self].Host
+			if i == 0 {
+				listeners[i].Port = voters[self].Port
+			}
 		}
 	}
 	return listeners
 }
 
-// InterBrokerListener is the name of the listener over which brokers talk to each other.
+func hasListener(listeners []Listener, name string) bool {
+	return slices.ContainsFunc(listeners, func(l Listener) bool { return l.Name == name })
+}
+
+// InterBrokerListener is the name of the listener over which brokers talk to each other: inter.broker.listener.name,
+// else the listener named like security.inter.broker.protocol, else the first advertised one with that protocol.
 func (b *Broker) InterBrokerListener() string {
 	if name := b.String("inter.broker.listener.name"); name != "" {
 		return trimmedUpper(name)
 	}
-	want := securityProtocols[trimmedUpper(b.String("security.inter.broker.protocol"))]
-	clients := b.ClientListeners()
+	protocol := trimmedUpper(b.String("security.inter.broker.protocol"))
+	clients := b.AdvertisedListeners()
+	if hasListener(clients, protocol) {
+		return protocol
+	}
+	want := securityProtocols[protocol]
 	for _, l := range clients {
 		if p, err := b.SecurityProtocol(l.Name); err == nil && p == want {
 			return l.Name
@@ -180,6 +211,24 @@ func (b *Broker) QuorumVoters() ([]QuorumVoter, error) {
 			return nil, &ValueError{"controller.quorum.voters", part, "a list of distinct ids"}
 		}
 		out = append(out, QuorumVoter{int32(n), listeners[0].Host, listeners[0].Port})
+	}
+	return out, nil
+}
+
+// QuorumBootstrapServers returns controller.quorum.bootstrap.servers as host:port. As in Kafka, an entry may begin with
+// a listener name, which is ignored.
+func (b *Broker) QuorumBootstrapServers() ([]string, error) {
+	var out []string
+	for _, part := range b.List("controller.quorum.bootstrap.servers") {
+		named := part
+		if !strings.Contains(part, "://") {
+			named = "V://" + part
+		}
+		listeners, err := ParseListeners(named)
+		if err != nil {
+			return nil, &ValueError{"controller.quorum.bootstrap.servers", part, "host:port"}
+		}
+		out = append(out, listeners[0].Address())
 	}
 	return out, nil
 }

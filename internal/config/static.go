@@ -90,7 +90,7 @@ func (b *Broker) crossCheck() error {
 			return fault("listener.security.protocol.map", err.Error())
 		}
 	}
-	controllers := b.List("controller.listener.names")
+	controllers := SplitList(trimmedUpper(b.String("controller.listener.names")))
 	if slices.Contains(roles, "controller") {
 		if len(controllers) == 0 {
 			return fault("controller.listener.names", "must name the controller's listener when process.roles contains controller")
@@ -113,10 +113,19 @@ func (b *Broker) crossCheck() error {
 			if !names[l.Name] {
 				return fault("advertised.listeners", "names listener "+l.Name+", which is not in listeners")
 			}
-			if l.Host == "0.0.0.0" || l.Host == "::" {
+			if l.Host != "" && l.Wildcard() {
 				return fault("advertised.listeners", "must not advertise the unspecified address "+l.Host)
 			}
 		}
+	}
+	if name := b.InterBrokerListener(); b.HasRole("broker") && !hasListener(b.AdvertisedListeners(), name) {
+		if name == "" {
+			return fault("advertised.listeners", "must have at least one listener for clients")
+		}
+		return fault("inter.broker.listener.name", "must name an advertised listener that is not a controller's")
+	}
+	if _, err := b.QuorumBootstrapServers(); err != nil {
+		return &SourceError{b.given["controller.quorum.bootstrap.servers"].source, err}
 	}
 	if _, err := b.ConnectionsPerIPOverrides(); err != nil {
 		return &SourceError{b.given["max.connections.per.ip.overrides"].source, err}

@@ -383,6 +383,9 @@ func (d *Dirs) loadFuture(ld *logDir, tp TopicPartition, path string, judge func
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
+	if v.Unusable != nil {
+		return v.Unusable
+	}
 	o := d.options(ld, tp, path, id, futureConfig(v.Config))
 	o.identified = true
 	l, err := Open(o)

@@ -27,6 +27,8 @@ type Verdict struct {
 	// Keep says that this broker has the partition; otherwise the directory is renamed -stray and left alone.
 	Keep   bool
 	Config Config
+	// Unusable, if not nil, is why a log that is kept must not be opened. Its files and checkpoints stay as they are.
+	Unusable error
 	// Reason says why not.
 	Reason string
 	// TopicID is the id this broker's partition of that name has, when only a directory without a readable id keeps
@@ -202,6 +204,12 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(TopicPartition, [16]b
 			}
 		}
 		return tp, d.stray(ld, tp, path, v.Reason)
+	}
+	if v.Unusable != nil {
+		ld.mu.Lock()
+		ld.unopened[tp] = true
+		ld.mu.Unlock()
+		return tp, v.Unusable
 	}
 	o := d.options(ld, tp, path, id, v.Config)
 	o.identified = unreadable == nil

@@ -64,18 +64,18 @@ func (h *Host) changeVoters(ctx context.Context, begin func(done func(error))) e
 
 // AddVoter is Host.AddVoter, which is over when done hears of it.
 func (c *Core) AddVoter(v Voter, done func(error)) {
-	c.changeVoters(done, func(now []Voter) ([]Voter, *pb.ConfChangeSingle, error) {
+	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		if slices.ContainsFunc(now, func(o Voter) bool { return o.VoterID == v.VoterID }) {
 			return nil, nil, fmt.Errorf("%w: %d", ErrDuplicateVoter, v.VoterID)
 		}
 		id := raftIDOf(v)
-		return append(slices.Clone(now), v), &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}, nil
+		return append(slices.Clone(now), v), []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}}, nil
 	})
 }
 
 // RemoveVoter is Host.RemoveVoter, which is over when done hears of it.
 func (c *Core) RemoveVoter(nodeID int32, directoryID metadata.UUID, done func(error)) {
-	c.changeVoters(done, func(now []Voter) ([]Voter, *pb.ConfChangeSingle, error) {
+	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		i := slices.IndexFunc(now, func(o Voter) bool { return o.VoterID == nodeID && o.VoterDirectoryID == directoryID })
 		switch {
 		case i < 0:
@@ -84,28 +84,28 @@ func (c *Core) RemoveVoter(nodeID int32, directoryID metadata.UUID, done func(er
 			return nil, nil, ErrLastVoter
 		}
 		id := raftIDOf(now[i])
-		return slices.Delete(slices.Clone(now), i, i+1), &pb.ConfChangeSingle{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: &id}, nil
+		return slices.Delete(slices.Clone(now), i, i+1), []*pb.ConfChangeSingle{{Type: pb.ConfChangeRemoveNode.Enum(), NodeId: &id}}, nil
 	})
 }
 
-// changeVoters proposes one change. Raft changes one voter at a time: any majority of before and any of after have a voter
-// in common.
-func (c *Core) changeVoters(done func(error), plan func(now []Voter) ([]Voter, *pb.ConfChangeSingle, error)) {
+// changeVoters proposes one membership change. Raft applies a change of one voter directly; for more it enters a joint
+// configuration, and leaves it by itself.
+func (c *Core) changeVoters(done func(error), plan func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error)) {
 	switch {
 	case !c.machine.serving():
 		done(ErrNotController)
 		return
-	case c.change != nil:
+	case c.change != nil, c.node.joint():
 		done(ErrChangePending)
 		return
 	}
-	after, single, err := plan(c.node.voters)
+	after, changes, err := plan(c.node.voters)
 	if err != nil {
 		done(err)
 		return
 	}
 	context := encodeVoters(after)
-	if err := c.node.proposeChange(&pb.ConfChangeV2{Changes: []*pb.ConfChangeSingle{single}, Context: context}); err != nil {
+	if err := c.node.proposeChange(&pb.ConfChangeV2{Changes: changes, Context: context}); err != nil {
 		done(fmt.Errorf("%w: %w", ErrChangePending, err))
 		return
 	}

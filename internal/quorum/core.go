@@ -44,6 +44,8 @@ type Core struct {
 	change     *memberChange         // of the voters, nil if none is under way
 	met        map[uint64]Voter      // those whom this controller has met before it knew the voters, by raft id
 	heard      map[uint64]voterTimes // of the other voters in this leader's reign, by raft id
+	successors map[uint64]successor  // by the raft id of the voter that each may replace
+	ticks      uint64                // raft ticks since the start
 }
 
 // Request is a Do on its way.
@@ -90,6 +92,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		return nil, err
 	}
 	c := &Core{o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, met: map[uint64]Voter{}, heard: map[uint64]voterTimes{}}
+	c.successors = map[uint64]successor{}
 	store.waitForRoom, store.hasRoom = c.waitForRoom, func() { c.full.Store(false) }
 	if c.keeper, err = newKeeper(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Beside, o.Logger); err != nil {
 		return nil, err
@@ -143,6 +146,7 @@ func (c *Core) Turn(asked []*Request) error {
 	now := c.o.Now()
 	if !now.Before(c.nextTick) {
 		c.nextTick = now.Add(c.tickInterval())
+		c.ticks++
 		if err := c.node.tick(); err != nil {
 			return err
 		}
@@ -320,6 +324,7 @@ func (c *Core) follow() (changed bool) {
 	}
 	c.observers.forget()
 	clear(c.heard)
+	clear(c.successors)
 	c.abandonChange()
 	c.log.Info("leader of the metadata log changed", "topic", TopicName, "partition", 0, "fromLeader", s.LeaderID,
 		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term, "endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
@@ -347,7 +352,7 @@ func (c *Core) publish(changed bool) {
 	if c.machine.known() {
 		hw = c.node.applied.EndOffset
 	}
-	if !changed && s.HighWatermark == hw && s.Active == c.machine.serving() {
+	if !changed && s.HighWatermark == hw && s.Active == c.machine.serving() && s.Voting == c.node.voting() {
 		return
 	}
 	if hw >= 0 {
@@ -356,7 +361,7 @@ func (c *Core) publish(changed bool) {
 	c.served = c.served || c.machine.serving() || c.leaderID() >= 0 && !c.node.leading()
 	c.board.update(func(s *Status) {
 		s.LeaderID, s.LeaderEpoch, s.Leading = c.leaderID(), int32(c.node.term), c.node.leading()
-		s.HighWatermark, s.Active = hw, c.machine.serving()
+		s.HighWatermark, s.Active, s.Voting = hw, c.machine.serving(), c.node.voting()
 		s.Voters, s.snapshots = c.endpoints(c.node.voters), c.keeper.list
 	})
 }

@@ -199,23 +199,39 @@ func checkSameQuorum(ours *Status, stated []byte) error {
 	return fmt.Errorf("%w: none of its voters (%s) is one here; if what it holds is not needed, start it with an empty metadata directory, not formatted with --standalone, and add it again", ErrOtherQuorum, members(theirs))
 }
 
-// CheckNoTwin fails if another process answers with this node's ids where the quorum looks for this voter: one of the two
-// runs on a copy of the other's disk, and together they could vote twice. A copy whose original is down cannot be told
-// from a disk that has moved.
+// CheckNoTwin fails if another process responds with this node's ids at this voter's address: one of the two runs on a
+// copy of the other's disk, and together they could vote twice. A copy whose original is down cannot be told from a
+// disk that has moved. It must be called before Attach.
 func (m *Mesh) CheckNoTwin(ctx context.Context, s *Status) error {
 	voter, ok := s.voter(m.o.Identity.NodeID)
 	if !ok || len(s.Voters) == 1 { // the copy of a single node is a cluster of its own
 		return nil
 	}
 	m.mu.Lock()
-	addr := m.address(voter)
-	here := slices.ContainsFunc(m.self.Endpoints, func(e metadata.VoterEndpoint) bool { return addressOf(e) == addr })
+	addr, own := m.address(voter), m.statement()
 	m.mu.Unlock()
-	if here {
-		return nil
-	}
-	if resp, err := m.greet(ctx, addr); err == nil && m.check(voter, resp) == nil && !bytes.Equal(resp.Self, m.request(nil).Self) {
+	// A copy may advertise the same endpoints. But until Attach, a restarted process does not state Formed.
+	resp, err := m.greet(ctx, addr)
+	if err == nil && m.check(voter, resp) == nil && (resp.Formed != own.Formed || !bytes.Equal(resp.Self, own.Self)) {
 		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory", m.o.Identity, addr)
+	}
+	return nil
+}
+
+// CheckNoOtherQuorum fails if this node is about to found a quorum alone while a controller at one of the addresses has
+// it as a voter with another directory. A start script causes this by formatting a wiped founder with --standalone.
+func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error {
+	self := m.o.Identity
+	replaced := func(v Voter) bool { return v.VoterID == self.NodeID && v.VoterDirectoryID != self.DirectoryID }
+	for _, addr := range addresses {
+		resp, err := m.greet(ctx, addr)
+		if err != nil || resp.ClusterID != self.ClusterID {
+			continue
+		}
+		if voters, err := decodeVoters(resp.Voters); err == nil && slices.ContainsFunc(voters, replaced) {
+			return fmt.Errorf("cluster %s already has a quorum with node %d, at %s: empty the metadata directory "+
+				"and start this node without formatting it with --standalone", self.ClusterID, self.NodeID, addr)
+		}
 	}
 	return nil
 }
@@ -488,7 +504,7 @@ func (l *lane) hangUp() {
 	}
 }
 
-// deliver sends one request and waits for its answer.
+// deliver sends one request and waits for the response. It reports another directory at the voter's address.
 func (l *lane) deliver(batch [][]byte) error {
 	m := l.peer.mesh
 	voter, addr := l.peer.target()
@@ -512,7 +528,18 @@ func (l *lane) deliver(batch [][]byte) error {
 	if err != nil {
 		return err
 	}
-	return m.check(voter, resp.(*wire.QuorumPeerResponse))
+	peer := resp.(*wire.QuorumPeerResponse)
+	if peer.DirectoryID != voter.VoterDirectoryID {
+		m.mu.Lock()
+		host := m.host
+		m.mu.Unlock()
+		found := Identity{ClusterID: peer.ClusterID, NodeID: peer.NodeID, DirectoryID: peer.DirectoryID}
+		st := Statement{Voters: peer.Voters, Formed: peer.Formed}
+		if err := host.otherDirectory(ctx, voter, found, st); err != nil {
+			return err
+		}
+	}
+	return m.check(voter, peer)
 }
 
 func (m *Mesh) dial(ctx context.Context, addr string) (*wire.Conn, error) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -96,6 +97,15 @@ func guard(f func() error) (err error) {
 func (n *node) alone() bool {
 	m := n.membership
 	return len(m.GetVoters()) == 1 && m.GetVoters()[0] == n.id && len(m.GetVotersOutgoing()) == 0 && len(m.GetLearners()) == 0
+}
+
+// joint reports whether the applied membership is a joint configuration: decisions still need the old majority too.
+func (n *node) joint() bool { return len(n.membership.GetVotersOutgoing()) > 0 }
+
+// voting reports whether this node is a voter by a completed membership change.
+func (n *node) voting() bool {
+	m := n.membership
+	return slices.Contains(m.GetVoters(), n.id) && (!n.joint() || slices.Contains(m.GetVotersOutgoing(), n.id))
 }
 
 func (n *node) leading() bool { return n.role == raft.StateLeader }

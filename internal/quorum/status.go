@@ -16,6 +16,8 @@ type Status struct {
 	HighWatermark int64
 	// Voters are the members as of the high watermark.
 	Voters []Voter
+	// Voting is true if this node is one of the Voters, and the change that added it is complete.
+	Voting bool
 
 	closing   bool
 	snapshots []SnapshotID // oldest first

@@ -54,6 +54,7 @@ func (h *Host) Receive(ctx context.Context, peer Identity, messages []*pb.Messag
 // Receive takes messages from a peer that was admitted under that identity.
 func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 	from := RaftID(peer.NodeID, peer.DirectoryID)
+	delete(c.successors, from) // the voter is alive
 	for _, m := range messages {
 		if m.GetFrom() != from || m.GetTo() != c.node.id {
 			// At the address of a voter whose disk was emptied there is another now, which the sender is told.

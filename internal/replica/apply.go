@@ -58,7 +58,7 @@ func (m *Manager) judge(img *metadata.Image, tp log.TopicPartition, id [16]byte)
 	case !slices.Contains(state.Replicas, m.o.BrokerID):
 		return log.Verdict{Reason: "not a replica"}
 	}
-	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log}
+	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: checkNotTiered(img, tp.Topic)}
 }
 
 // Apply takes over the cluster metadata: it creates, deletes and reconfigures logs and changes roles. delta is what led
@@ -100,6 +100,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		topics, reconfigure = reconfigured(delta)
 	}
 	if reconfigure {
+		m.stopTiered(img)
 		// An ISR that shrank after min.insync.replicas rose must not move a high watermark under the old minimum: those
 		// who left it are eligible leaders.
 		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) { p.raiseMinISR(c.MinISR) })
@@ -202,7 +203,9 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 		if !slices.Contains(a.state.Replicas, m.o.BrokerID) || m.hosted(a) != nil {
 			continue
 		}
-		if path, missing := m.placeOf(a); missing != nil {
+		if err := checkNotTiered(img, a.topic.Name); err != nil {
+			m.notOpened(a, err)
+		} else if path, missing := m.placeOf(a); missing != nil {
 			m.notOpened(a, missing)
 		} else {
 			all = append(all, placed{a, m.o.Dirs.Place(path)})
@@ -320,6 +323,9 @@ func (m *Manager) notOpened(a assignment, err error) {
 			m.o.Logger.Error("replica not opened: bring its log directory back, or delete the topic", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return
+	}
+	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == metadata.DirLost {
+		return // reported already
 	}
 	m.o.Logger.Error("replica not opened", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 	var storage *log.StorageError

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"strconv"
 	"sync"
@@ -21,6 +22,7 @@ const listenerPatience = time.Second
 type brokerWatch struct {
 	mu      sync.Mutex
 	brokers map[int32]heardBroker
+	probed  map[int32]probedBroker
 	closed  bool
 
 	running sync.WaitGroup
@@ -33,9 +35,62 @@ type heardBroker struct {
 	epoch int64 // broker epoch
 }
 
+// probedBroker holds the advertised addresses of one broker incarnation that this controller has connected to. Only
+// those are evidence when they refuse a connection: others, such as localhost on another host, always do.
+type probedBroker struct {
+	epoch   int64
+	reached []string
+}
+
+// probeInterval is the pause between attempts to connect to a broker that was reached at none of its addresses.
+const probeInterval = 5 * time.Second
+
+// probeNewBrokers starts a probe for each new registration. Standby controllers probe too, to have the result when the
+// active controller dies together with its broker.
+func (a *ControllerAPI) probeNewBrokers() {
+	w, image := a.watch, a.host.Committed()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	maps.DeleteFunc(w.probed, func(id int32, p probedBroker) bool {
+		b, ok := image.Broker(id)
+		return !ok || b.Epoch != p.epoch
+	})
+	for id, b := range image.Brokers().All() {
+		if _, known := w.probed[id]; !known && id != a.node.OwnBroker && !w.closed {
+			w.probed[id] = probedBroker{epoch: b.Epoch}
+			for _, e := range b.Endpoints {
+				addr := net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+				w.running.Go(func() { a.probe(w.ctx, id, b.Epoch, addr) })
+			}
+		}
+	}
+}
+
+// probe connects to one address of a broker, and retries until any of its addresses was reached or it registers again.
+func (a *ControllerAPI) probe(ctx context.Context, id int32, epoch int64, addr string) {
+	for w := a.watch; ; {
+		err := a.connect(ctx, addr)
+		w.mu.Lock()
+		p, current := w.probed[id]
+		if current = current && p.epoch == epoch; current && err == nil {
+			p.reached = append(p.reached, addr)
+			w.probed[id] = p
+		}
+		w.mu.Unlock()
+		if !current || len(p.reached) > 0 {
+			return
+		}
+		select {
+		case <-time.After(probeInterval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
 func newBrokerWatch() *brokerWatch {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &brokerWatch{brokers: map[int32]heardBroker{}, ctx: ctx, cancel: cancel}
+	return &brokerWatch{brokers: map[int32]heardBroker{}, probed: map[int32]probedBroker{}, ctx: ctx, cancel: cancel}
 }
 
 // heard notes that a broker has registered or sent a heartbeat.
@@ -98,6 +153,7 @@ func (a *ControllerAPI) followActivity(ctx context.Context) {
 	was := false
 	for {
 		status := a.host.Status()
+		a.probeNewBrokers()
 		if status.Active && !was {
 			for id, registration := range a.host.Committed().Brokers().All() {
 				if !registration.Fenced && !a.watch.hears(id, registration.Epoch) {
@@ -126,10 +182,8 @@ func (a *ControllerAPI) brokerMayBeDead(conn uint64) {
 	}
 }
 
-// examine collects the evidence on which the controller fences a broker before its
-// session runs out: its connection was closed by its side, and its listener refuses
-// a new one when the delay is over. epoch is the incarnation that was heard: of a
-// later one this says nothing.
+// examine collects the evidence on which the controller fences a broker incarnation before its session expires: the
+// broker closed its connection, and after a delay every listener that was reachable refuses a new one.
 func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 	tell := func(what func(c *controller.Controller, now time.Time)) error {
 		_, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, _ int64) (controller.Result, error) {
@@ -151,12 +205,14 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 		return
 	}
 	registration, ok := a.host.Committed().Broker(id)
-	if !ok || registration.Epoch != epoch || registration.Fenced || len(registration.Endpoints) == 0 {
+	a.watch.mu.Lock()
+	probed := a.watch.probed[id]
+	a.watch.mu.Unlock()
+	if !ok || registration.Epoch != epoch || registration.Fenced || probed.epoch != epoch || len(probed.reached) == 0 {
 		return
 	}
-	for _, endpoint := range registration.Endpoints {
-		addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-		if !a.refuses(ctx, addr) {
+	for _, addr := range probed.reached {
+		if !errors.Is(a.connect(ctx, addr), syscall.ECONNREFUSED) {
 			return
 		}
 	}
@@ -164,14 +220,13 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 	_ = tell(func(c *controller.Controller, _ time.Time) { c.BrokerListenerRefused(id) }) // no longer ours to tell
 }
 
-// refuses says whether nobody listens at an address. A silent one is not known to.
-func (a *ControllerAPI) refuses(ctx context.Context, addr string) bool {
+// connect opens and closes a connection, to learn whether something listens at addr.
+func (a *ControllerAPI) connect(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, listenerPatience)
 	defer cancel()
 	conn, err := a.node.Dial(ctx, "tcp", addr)
 	if err == nil {
-		_ = conn.Close() // it was only to see whether somebody is there
-		return false
+		_ = conn.Close() // nothing was written
 	}
-	return errors.Is(err, syscall.ECONNREFUSED)
+	return err
 }

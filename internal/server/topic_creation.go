@@ -86,24 +86,24 @@ func (t *topicCreation) internal(name string) {
 	switch name {
 	case coordinator.GroupTopic:
 		topic.NumPartitions = int32(t.config.Int("offsets.topic.num.partitions"))
-		topic.ReplicationFactor = int16(t.config.Int("offsets.topic.replication.factor"))
+		topic.ReplicationFactor = t.internalFactor(name)
 		set("cleanup.policy", "compact")
 		set("compression.type", "producer")
 		set("segment.bytes", t.config.String("offsets.topic.segment.bytes"))
 	case coordinator.TransactionTopic:
 		topic.NumPartitions = int32(t.config.Int("transaction.state.log.num.partitions"))
-		topic.ReplicationFactor = int16(t.config.Int("transaction.state.log.replication.factor"))
+		topic.ReplicationFactor = t.internalFactor(name)
 		set("cleanup.policy", "compact")
 		set("compression.type", "uncompressed")
 		set("unclean.leader.election.enable", "false")
-		set("min.insync.replicas", t.config.String("transaction.state.log.min.isr"))
+		set("min.insync.replicas", fmt.Sprint(broker.TransactionMinISR(t.config, int(topic.ReplicationFactor))))
 		set("segment.bytes", t.config.String("transaction.state.log.segment.bytes"))
 	case ledger.Topic:
 		if !t.config.Bool("ledger.topic.enable") {
 			return
 		}
 		// As many replicas as committed offsets have: it asks nothing of a cluster that groups do not ask already.
-		topic.NumPartitions, topic.ReplicationFactor = 1, int16(t.config.Int("offsets.topic.replication.factor"))
+		topic.NumPartitions, topic.ReplicationFactor = 1, t.internalFactor(name)
 		set("cleanup.policy", "delete")
 		set("retention.ms", "2592000000") // 30 days: well beyond the expiry of offsets, which it is to explain
 		set("retention.bytes", "16777216")
@@ -116,6 +116,10 @@ func (t *topicCreation) internal(name string) {
 		return // the coordinators of the others are not here yet
 	}
 	t.start([]kmsg.CreateTopicsRequestTopic{topic}, security.Anonymous, net.IPv4zero)
+}
+
+func (t *topicCreation) internalFactor(topic string) int16 {
+	return int16(broker.InternalReplicationFactor(t.broker.Image(), t.config, topic))
 }
 
 // start has those of the topics created that are not under way already.
@@ -182,6 +186,10 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, principal
 		err := kerr.ErrorForCode(resp.Topics[i].ErrorCode)
 		if err == nil || err == kerr.TopicAlreadyExists {
 			continue
+		}
+		setting := broker.ReplicationSetting(resp.Topics[i].Topic)
+		if setting != "" && err == kerr.InvalidReplicationFactor {
+			err = fmt.Errorf("fewer brokers than %s=%d: start more, or lower it", setting, t.config.Int(setting))
 		}
 		if failed++; first == nil {
 			first = fmt.Errorf("%s: %w", resp.Topics[i].Topic, err)

@@ -6,6 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,75 +22,87 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// cluster is three nodes, each broker and controller, that know each other and are known to clients by proxies, so that
-// every link can be cut. Node i is party i+1 of the network; clients are party 0.
+// cluster is a set of nodes, each on a host of its own. Node i is on host i+1 of the network; clients are on host 0.
 type cluster struct {
 	t       *testing.T
 	nodes   []*node
 	front   *node // no process: its clients reach whoever is there
 	network *network
-	proxies [][]*proxy // of each node: for brokers' requests, for controllers'
-	disks   []string   // of each node: a file system of its own
-	repairs []func()   // what heal has to undo
+	disks   []string // of each node: a file system of its own
+	repairs []func() // what heal has to undo
 }
 
 // clusterDiskMiB is the size of each node's disk. It is in memory, and takes only what is written.
 const clusterDiskMiB = 8 << 10
 
-// newCluster prepares the nodes. A session and the lag of a replica run out after 3 s, so that a short fault has consequences.
-func newCluster(t *testing.T, settings ...string) *cluster {
-	c := &cluster{t: t, front: &node{t: t, dir: folder(t)}, network: newNetwork()}
-	var voters []string
-	for i := 1; i <= 3; i++ {
-		disk := smallDisk(t, clusterDiskMiB)
-		n := newNode(t)
-		n.data = filepath.Join(disk, "data")
-		controller := freePort(t)
-		brokers, controllers := c.network.newProxy(t, i, n.addr()), c.network.newProxy(t, i, fmt.Sprintf("127.0.0.1:%d", controller))
-		n.settings = append([]string{
-			fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, controller),
-			fmt.Sprintf("advertised.listeners=PLAINTEXT://%s,CONTROLLER://%s", brokers.addr(), controllers.addr()), "http.listen=",
-			fmt.Sprintf("node.id=%d", i), "cluster.id=chaos", "min.insync.replicas=2", "default.replication.factor=3",
-			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
-			"transaction.state.log.replication.factor=3", "transaction.state.log.min.isr=2", "transaction.state.log.num.partitions=4",
-			"broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500", "replica.lag.time.max.ms=3000",
-		}, settings...)
-		voters = append(voters, fmt.Sprintf("%d@%s", i, controllers.addr()))
-		c.nodes, c.disks = append(c.nodes, n), append(c.disks, disk)
-		c.proxies = append(c.proxies, []*proxy{brokers, controllers})
-		c.front.seeds = append(c.front.seeds, brokers.addr())
-	}
-	for _, n := range c.nodes {
-		n.settings = append(n.settings, "controller.quorum.voters="+strings.Join(voters, ","))
+// newHosts prepares three nodes as Apache Kafka's examples configure them: both roles, listeners on all addresses, and
+// voters by host name. The network has spare hosts for add.
+func newHosts(t *testing.T, spare int, settings ...string) *cluster {
+	c := &cluster{t: t, front: &node{t: t, dir: folder(t)}, network: newNetwork(t, 3+spare)}
+	for range 3 {
+		c.front.seeds = append(c.front.seeds, c.add(settings...).addr())
 	}
 	return c
 }
 
-// start launches all nodes and waits until they are a cluster.
+// add prepares a node on the next host.
+func (c *cluster) add(settings ...string) *node {
+	w, h := c.network, len(c.nodes)+1
+	disk := smallDisk(c.t, clusterDiskMiB)
+	n := newNode(c.t)
+	n.data, n.host, n.port, n.wrap = filepath.Join(disk, "data"), w.name(h), 9092, w.enter(h)
+	n.settings = append([]string{
+		fmt.Sprint("node.id=", h), "cluster.id=chaos", "listeners=PLAINTEXT://:9092,CONTROLLER://:9093", "http.listen=:9644",
+		fmt.Sprintf("controller.quorum.voters=1@%s:9093,2@%s:9093,3@%s:9093", w.name(1), w.name(2), w.name(3)),
+		"offsets.topic.num.partitions=4", "transaction.state.log.num.partitions=4", "group.initial.rebalance.delay.ms=0",
+	}, settings...)
+	c.nodes, c.disks = append(c.nodes, n), append(c.disks, disk)
+	return n
+}
+
+// newCluster prepares three nodes whose sessions and replica lag expire after 3 s, so that a short fault has effects.
+func newCluster(t *testing.T, settings ...string) *cluster {
+	return newHosts(t, 0, append([]string{
+		"min.insync.replicas=2", "default.replication.factor=3",
+		"broker.session.timeout.ms=3000", "broker.heartbeat.interval.ms=500", "replica.lag.time.max.ms=3000",
+	}, settings...)...)
+}
+
+// start starts all nodes and waits until they are a cluster.
 func (c *cluster) start() {
 	c.t.Helper()
-	for i := range c.nodes {
-		c.launch(i)
+	for _, n := range c.nodes {
+		n.start()
 	}
+	c.awaitReady(c.nodes...)
 	c.settled("at the start")
 }
 
-// launch starts a node and lets the others find it.
-func (c *cluster) launch(i int) {
-	c.t.Helper()
-	for _, p := range c.proxies[i] {
-		if err := p.up(); err != nil {
-			c.t.Fatal(err)
-		}
+// readyz returns "" if the node is ready, else why not.
+func (n *node) readyz() string {
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	resp, err := client.Get("http://" + net.JoinHostPort(n.host, "9644") + "/readyz")
+	if err != nil {
+		return err.Error()
 	}
-	c.nodes[i].start()
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusOK {
+		return ""
+	}
+	body, _ := io.ReadAll(resp.Body)
+	return resp.Status + ": " + string(body)
 }
 
-// fell is kill -9 of a node.
-func (c *cluster) fell(i int) {
-	c.nodes[i].kill()
-	for _, p := range c.proxies[i] {
-		p.down()
+func (c *cluster) awaitReady(nodes ...*node) {
+	c.t.Helper()
+	deadline := time.Now().Add(time.Minute)
+	for _, n := range nodes {
+		for why := n.readyz(); why != ""; why = n.readyz() {
+			if n.mustRun(); time.Now().After(deadline) {
+				c.t.Fatalf("%s is not ready: %s\n%s", n.host, why, c.logs())
+			}
+			<-time.After(20 * time.Millisecond)
+		}
 	}
 }
 
@@ -198,9 +213,6 @@ func (c *cluster) finish() {
 	c.t.Helper()
 	for i, n := range c.nodes {
 		n.stop()
-		for _, p := range c.proxies[i] {
-			p.down()
-		}
 		if out, err := exec.Command(stele, "log", "verify", n.data).CombinedOutput(); err != nil {
 			c.t.Errorf("node %d: %v\n%s", i+1, err, out)
 		}

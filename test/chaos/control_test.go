@@ -3,7 +3,6 @@
 package chaos
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,22 +11,18 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kadm"
 )
 
-// wipe kills a node, empties its disk and brings it back by the runbook of docs/operating.md.
+// wipe kills a node, empties its disk, starts it and waits until it is ready.
 func (c *cluster) wipe(i int) {
 	c.t.Helper()
-	c.fell(i)
-	if err := os.RemoveAll(c.nodes[i].data); err != nil {
+	n := c.nodes[i]
+	n.kill()
+	if err := os.RemoveAll(n.data); err != nil {
 		c.t.Fatal(err)
 	}
-	c.launch(i)
-	c.awaitLog(i, "this controller has no vote")
-	for _, command := range runbook(c.t, "### Replacing a voter", map[string]string{"3": strconv.Itoa(i + 1), "10.0.0.3:9093": c.proxies[i][1].addr()}) {
-		c.command(command)
-	}
+	n.start()
+	c.awaitReady(n)
 }
 
 // runbook is the commands of the first code block below a heading of docs/operating.md, with words put in the place of others.
@@ -72,39 +67,6 @@ func (c *cluster) voters() map[string]string {
 		}
 	}
 	return voters
-}
-
-// TestReplaceADeadVoter follows the runbook "Replacing a voter" of docs/operating.md, word by word: the node of a dead disk
-// comes back with an empty one, has no vote, is removed and added, and then is one of the two that a majority needs.
-func TestReplaceADeadVoter(t *testing.T) {
-	c := newCluster(t)
-	c.start()
-	createTopics(t, c.front, 1, 3, "before")
-	before := c.voters()
-	c.wipe(2)
-	after := c.voters()
-	if len(after) != 3 || after["3"] == "" || after["3"] == before["3"] || after["1"] != before["1"] || after["2"] != before["2"] {
-		t.Fatalf("the voters were %v and are %v", before, after)
-	}
-	c.settled("with the new disk", "before")
-	c.fell(0) // now the replaced one is needed
-	deadline := time.Now().Add(60 * time.Second)
-	admin := kadm.NewClient(c.front.client())
-	for {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-		_, err := admin.CreateTopic(ctx, 1, 2, nil, "after")
-		cancel()
-		if err == nil || strings.Contains(err.Error(), "TOPIC_ALREADY_EXISTS") {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("no topic could be made with the replaced voter: %v\n%s", err, c.logs())
-		}
-		<-time.After(100 * time.Millisecond)
-	}
-	c.heal()
-	c.settled("at the end", "before", "after")
-	c.finish()
 }
 
 // TestAdminUnderFire: three nodes under an admin workload (topics, partitions, configs, quotas, producer ids) are killed

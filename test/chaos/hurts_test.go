@@ -28,11 +28,17 @@ var hurts = []hurt{
 	{"kill the active controller", func(c *cluster, _ []int) { c.crash(c.active()) }},
 	{"stop and continue", func(c *cluster, order []int) { c.freeze(order[0]) }},
 	{"stop the active controller", func(c *cluster, _ []int) { c.freeze(c.active()) }},
-	{"isolate one", func(c *cluster, order []int) { c.network.isolate(order[0]+1, len(c.nodes)) }},
+	{"isolate one", func(c *cluster, order []int) { c.network.isolate(order[0] + 1) }},
 	{"cut one from the other nodes", func(c *cluster, order []int) { c.cutFrom(order[0], order...) }},
 	{"cut the active controller from the other nodes", func(c *cluster, order []int) { c.cutFrom(c.active(), order...) }},
 	{"cut one link", func(c *cluster, order []int) { c.cutFrom(order[0], order[1]) }},
 	{"cut one way", func(c *cluster, order []int) { c.network.sever(order[0]+1, order[1]+1) }},
+	{"block the connections of one to another", func(c *cluster, order []int) {
+		c.network.filter(order[0]+1, order[1]+1, "tcp dport 9092-9093 drop")
+	}},
+	{"reject the connections of one to another", func(c *cluster, order []int) {
+		c.network.filter(order[0]+1, order[1]+1, "tcp dport 9092-9093 reject with tcp reset")
+	}},
 	{"cut clients from one", func(c *cluster, order []int) { c.network.sever(0, order[0]+1) }},
 	{"lose the answers of one", func(c *cluster, order []int) { c.loseAnswers(order[0]) }},
 }
@@ -101,14 +107,13 @@ func (c *cluster) heal() {
 	}
 	c.repairs = nil
 	c.network.heal()
-	for i, n := range c.nodes {
+	for _, n := range c.nodes {
 		select {
 		case <-n.done:
 			if !n.killed() {
 				n.mustRun()
 			}
-			c.fell(i)
-			c.launch(i)
+			n.start()
 		default:
 		}
 	}
@@ -116,7 +121,7 @@ func (c *cluster) heal() {
 
 func (c *cluster) crash(nodes ...int) {
 	for _, i := range nodes {
-		c.fell(i)
+		c.nodes[i].kill()
 	}
 }
 
@@ -136,16 +141,9 @@ func (c *cluster) cutFrom(i int, others ...int) {
 	}
 }
 
-// loseAnswers lets a node do what clients ask, and ends their connections before they hear of it: they have to ask again.
-func (c *cluster) loseAnswers(i int) {
-	c.network.sever(i+1, 0)
-	c.repairs = append(c.repairs, func() {
-		c.proxies[i][0].down()
-		if err := c.proxies[i][0].up(); err != nil {
-			c.t.Fatal(err)
-		}
-	})
-}
+// loseAnswers drops a node's responses to clients, and resets those connections after heal: the clients must retry
+// requests that the node has executed.
+func (c *cluster) loseAnswers(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
 
 // fillDisk leaves a node not one free byte. The disk is shrunk first, so that there is little to fill.
 func (c *cluster) fillDisk(i int) {

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -46,6 +47,14 @@ func run(m *testing.M) int {
 		}
 		seed = n
 	}
+	if scratch = os.Getenv(scratchEnv); scratch != "" {
+		stele = filepath.Join(scratch, "stele")
+		if err := isolateNames(); err != nil {
+			fmt.Fprintln(os.Stderr, "chaos: these tests need iproute2 and nftables:", err)
+			return 1
+		}
+		return m.Run()
+	}
 	var err error
 	if scratch, err = os.MkdirTemp("", "stele-chaos-"); err != nil {
 		fmt.Fprintln(os.Stderr, "chaos:", err)
@@ -59,13 +68,32 @@ func run(m *testing.M) int {
 		return 1
 	}
 	fmt.Println("chaos: seed", seed)
-	code := m.Run()
+	code := runInNamespaces()
 	if code == 0 {
 		os.RemoveAll(scratch)
 		return 0
 	}
 	fmt.Printf("chaos: data directories, logs and histories are in %s\nchaos: this repeats it: CHAOS_SEED=%d test/chaos/run.sh -run '%s'\n", scratch, seed, flag.Lookup("test.run").Value)
 	return code
+}
+
+// scratchEnv passes the scratch directory to the process that runs the tests.
+const scratchEnv = "CHAOS_SCRATCH"
+
+// runInNamespaces runs this binary again in a new network and mount namespace. The kernel removes all bridges, rules
+// and mounts when it ends, however it ends.
+func runInNamespaces() int {
+	cmd := exec.Command(os.Args[0], os.Args[1:]...)
+	cmd.Env = append(os.Environ(), scratchEnv+"="+scratch, fmt.Sprint("CHAOS_SEED=", seed))
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL,
+	}
+	if err := cmd.Run(); err != nil {
+		fmt.Fprintln(os.Stderr, "chaos:", err)
+		return 1
+	}
+	return 0
 }
 
 // source is the randomness of one test: the same for the same seed, whatever other tests run.

@@ -5,6 +5,7 @@ package chaos
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,6 +25,7 @@ type node struct {
 	t        *testing.T
 	dir      string // holds data/ and a log per start
 	data     string
+	host     string
 	port     int
 	settings []string
 	wrap     []string // what runs the process, with its arguments appended; nil: nothing
@@ -36,7 +38,7 @@ type node struct {
 
 func newNode(t *testing.T, settings ...string) *node {
 	dir := folder(t)
-	n := &node{t: t, dir: dir, data: filepath.Join(dir, "data")}
+	n := &node{t: t, dir: dir, host: "127.0.0.1", data: filepath.Join(dir, "data")}
 	n.port = freePort(t)
 	n.settings = append([]string{
 		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, freePort(t)), "http.listen=",
@@ -53,7 +55,7 @@ func freePort(t *testing.T) int {
 	return port
 }
 
-func (n *node) addr() string { return fmt.Sprintf("127.0.0.1:%d", n.port) }
+func (n *node) addr() string { return net.JoinHostPort(n.host, fmt.Sprint(n.port)) }
 func (n *node) bootstrap() []string {
 	if len(n.seeds) > 0 {
 		return n.seeds

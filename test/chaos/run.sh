@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# make chaos: real processes under kill -9, a full disk, directories and requests that mean no good. Needs root.
+# make chaos: real processes under kill -9, a full disk, directories and requests that mean no good. Needs root,
+# iproute2 and nftables.
 #
 #   test/chaos/run.sh [go test arguments]     e.g. -run TestKillLoop -v
 #
 # MINUTES=n     how long (default 5): once through everything, then the loops again, each with a seed of its own,
 #               while another turn fits. Under 2 minutes a part by turns, which part the seed decides.
 # ROUNDS=n      how often three nodes are hurt under an admin workload (default 30 from 10 minutes on, else 5)
-# FIRE=30m      how long three nodes are hurt under producers and groups (default 3m)
+# FIRE=30m      how long three nodes are hurt under producers and groups (default 140s)
 # CHAOS_SEED=n  begins with this seed, to repeat a failure
 set -euo pipefail
 
@@ -19,7 +20,7 @@ deadline=$((SECONDS + minutes * 60))
 
 turn() {
 	echo "=== seed $1: ${*:2}"
-	CHAOS_SEED=$1 "${GO:-go}" test -tags chaos ./test/chaos -count=1 -timeout 2h -v "${@:2}"
+	CHAOS_SEED=$1 "${GO:-go}" test -tags chaos ./test/chaos -count=1 -parallel 6 -timeout 2h -v "${@:2}"
 }
 
 if [ $# -gt 0 ]; then
@@ -32,7 +33,7 @@ if [ "$minutes" -lt 2 ]; then
 	1) turn "$seed" -run 'TestFullDisk|TestE072|TestSoftLimit|TestS064|TestTheMetadata' ;;
 	4) turn "$seed" -run TestE073 ;;
 	2) turn "$seed" -run 'TestStart|TestMemory' ;;
-	5) ROUNDS=${ROUNDS:-5} turn "$seed" -run 'TestReplaceADeadVoter|TestAdminUnderFire' ;;
+	5) ROUNDS=${ROUNDS:-5} turn "$seed" -run 'TestHosts|TestAdminUnderFire' ;;
 	3) turn "$seed" -run 'TestCrowd|TestFloods|TestB058' ;;
 	esac
 	exit

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/test/golden/kafka"
 )
@@ -192,8 +193,18 @@ func pretty(v any) string {
 // refused says that a start on a directory ends with one line that holds all these words, and nothing changed.
 func refused(t *testing.T, dir string, words ...string) {
 	t.Helper()
+	refusedAs(t, "broker,controller", dir, words...)
+}
+
+// refusedAs is refused for a node with these process.roles.
+func refusedAs(t *testing.T, roles, dir string, words ...string) {
+	t.Helper()
 	before := listing(t, dir)
-	out, err := exec.Command(stele(t), "serve", "--data-dir", dir, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=").CombinedOutput()
+	binary := stele(t)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	out, err := exec.CommandContext(ctx, binary, "serve", "--data-dir", dir, "--set", "process.roles="+roles,
+		"--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=").CombinedOutput()
 	if err == nil {
 		t.Fatalf("it was served:\n%s", out)
 	}
@@ -270,6 +281,7 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "codecs-1")); err != nil {
 		t.Fatal(err)
 	}
+	refusedAs(t, "broker", dir, "share group sharers has 1 members")
 	refused(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members", "partition codecs-1 has no directory")
 	if out, _ := exec.Command(stele(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
 		t.Errorf("a member that left is in the way:\n%s", out)
@@ -381,4 +393,38 @@ func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 		}
 	}
 	verify(t, dir)
+}
+
+// The disk of a Kafka node with a tiered topic is rejected unchanged, whatever the roles of the node.
+func TestTakeoverRejectsATieredTopicForEveryRole(t *testing.T) {
+	t.Parallel()
+	dir, _ := kafkaDir(t)
+	segment := filepath.Join(dir, "__cluster_metadata-0", "00000000000000000000.log")
+	data, err := os.ReadFile(segment)
+	if err != nil {
+		t.Fatal(err)
+	}
+	last := record.Batch(data)
+	for last.Length() < len(last) {
+		last = last[last.Length():]
+	}
+	value, err := metadata.AppendRecord(nil, &metadata.ConfigRecord{
+		ResourceType: metadata.ResourceTopic, ResourceName: "codecs", Name: "remote.storage.enable", Value: new("True"),
+	}, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := record.NewBuilder(record.BuilderOptions{})
+	if err := b.Append(1, nil, value, nil); err != nil {
+		t.Fatal(err)
+	}
+	batch := b.Bytes()
+	batch.SetBaseOffset(last.NextOffset())
+	batch.SetPartitionLeaderEpoch(last.PartitionLeaderEpoch())
+	if err := os.WriteFile(segment, append(data, batch...), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, roles := range []string{"broker", "controller", "broker,controller"} {
+		refusedAs(t, roles, dir, "topic codecs keeps records in remote storage")
+	}
 }

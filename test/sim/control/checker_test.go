@@ -188,7 +188,20 @@ func (k *checker) control(b record.Batch) {
 			k.w.fail("voters at offset %d: %v", b.BaseOffset(), err)
 			return
 		}
+		before := len(k.voters)
+		if before == 0 {
+			before = len(k.w.static)
+		}
 		k.voters = rec.(*metadata.Voters).Voters
+		for _, v := range k.voters {
+			switch s := k.w.servers[v.VoterID]; {
+			case v.VoterDirectoryID == duplicateDirectory:
+				k.w.fail("a second process with node id %d displaced the live voter", v.VoterID)
+			case len(k.voters) == before && !s.once[v.VoterDirectoryID]:
+				s.once[v.VoterDirectoryID], s.readyAt = true, -1
+				k.w.count("voters replaced automatically")
+			}
+		}
 		k.w.count("voter changes")
 		k.w.note("%d voters from offset %d on", len(k.voters), b.BaseOffset())
 	}

@@ -138,6 +138,7 @@ func (w *world) settle() {
 	answered := 0
 	rest := w.now + calmFor
 	w.until(func() bool { return w.now >= rest-30*time.Second }, calmFor, "")
+	w.duplicates()
 	mark, before := w.check.end, w.counts["admin operations answered"]
 	w.until(func() bool { return w.now >= rest }, calmFor, "")
 	answered = w.counts["admin operations answered"] - before
@@ -163,8 +164,11 @@ func (w *world) rested(mark int64, answered int) error {
 	}
 	for _, v := range active.core.Status().Voters {
 		s := w.servers[v.VoterID]
+		if w.wiped(v) && s.formation != nil {
+			continue // none of the listed voters knows the quorum any more
+		}
 		if w.wiped(v) {
-			continue
+			return fmt.Errorf("the wiped voter %d was not replaced", s.id)
 		}
 		if !s.up || s.core == nil || s.core.Status().HighWatermark < mark || s.core.Status().LeaderID != active.id {
 			return fmt.Errorf("controller %d does not follow %d", s.id, active.id)

@@ -66,6 +66,9 @@ type server struct {
 	// once is the directories of this machine that were voters: one that was removed must not be added again.
 	once    map[metadata.UUID]bool
 	emptied bool // the disk is new, and no process has read it
+	manual  bool // the operator removes the wiped voter, and does not wait for the automatic replacement
+	// readyAt is the high watermark at which this replacement of a voter is ready; 0: it is, -1: not known yet.
+	readyAt int64
 
 	// The clock: what it showed at boot, and how many thousandths of a second it takes for each millisecond.
 	booted time.Duration
@@ -552,7 +555,13 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 			})
 			continue
 		}
-		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() { peer.take(from, self, raw, nil) })
+		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() {
+			peer.take(from, self, raw, nil)
+			if peer.core != nil && peer.dir != to.VoterDirectoryID {
+				found, st := peer.identity(), peer.core.Statement(peer.voter())
+				s.w.net.once(peer.id, s.id, func() { report(func() { s.core.OtherDirectory(to, found, st) }) })
+			}
+		})
 		if !sent && s.w.chance(20) {
 			s.w.after(s.w.between(20*time.Millisecond, 2*time.Second), func() { report(func() { s.core.Unreachable(to) }) })
 		}

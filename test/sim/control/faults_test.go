@@ -180,6 +180,11 @@ func (w *world) changeVoters() {
 			gone = i
 		}
 	}
+	for _, v := range voters {
+		if s := w.servers[v.VoterID]; !s.ready() || w.wiped(v) && !s.manual {
+			return
+		}
+	}
 	if gone >= 0 {
 		w.change(active, func(c *quorum.Core, done func(error)) {
 			c.RemoveVoter(voters[gone].VoterID, voters[gone].VoterDirectoryID, done)
@@ -250,7 +255,39 @@ func (s *server) wipe() {
 	if s.up {
 		s.crash(vfs.LoseNothing)
 	}
-	s.mem, s.emptied = newDisk(s.w), true
+	s.mem, s.emptied, s.manual, s.readyAt = newDisk(s.w), true, s.w.chance(40), 0
+}
+
+// ready models /readyz of a node that replaced a voter: it votes, and has applied a record that was appended later.
+func (s *server) ready() bool {
+	if s.readyAt != 0 && s.core != nil && s.core.Status().Voting {
+		if s.readyAt < 0 {
+			s.readyAt = s.w.check.end + 1
+		} else if s.core.Status().HighWatermark >= s.readyAt {
+			s.readyAt = 0
+		}
+	}
+	return s.readyAt == 0
+}
+
+// duplicateDirectory is the directory id of every second process with the node id of a live voter.
+var duplicateDirectory = metadata.UUID{0: 0xdd, 15: 0xdd}
+
+// duplicates makes an empty controller respond at the address of each live voter now and then, as with a host name
+// that resolves to two machines. The checker fails if one becomes a voter.
+func (w *world) duplicates() {
+	w.after(200*time.Millisecond, w.duplicates)
+	s := w.active()
+	if s == nil {
+		return
+	}
+	empty := quorum.Statement{Formed: true, Voters: metadata.AppendControl(nil, &metadata.Voters{})}
+	for _, v := range s.core.Status().Voters {
+		if v.VoterID != s.id && !w.wiped(v) {
+			found := quorum.Identity{ClusterID: clusterID, NodeID: v.VoterID, DirectoryID: duplicateDirectory}
+			s.post(func() error { s.core.OtherDirectory(v, found, empty); return nil })
+		}
+	}
 }
 
 func newDisk(w *world) *vfs.Mem {

@@ -1,0 +1,39 @@
+package cli
+
+import (
+	"log/slog"
+	"math"
+	"slices"
+
+	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// warnOfTooFewReplicas logs each internal topic that has fewer replicas than configured although the cluster has grown,
+// with the command that repairs it. Each warning is logged once. It runs on the goroutine that publishes images.
+func (n *node) warnOfTooFewReplicas(image *metadata.Image) {
+	brokers := 0
+	for _, b := range image.Brokers().All() {
+		if !b.Fenced {
+			brokers++
+		}
+	}
+	for _, name := range []string{coordinator.GroupTopic, coordinator.TransactionTopic, ledger.Topic} {
+		topic, ok := image.Topic(name)
+		if !ok {
+			continue
+		}
+		replicas := math.MaxInt
+		for _, p := range topic.Partitions().All() {
+			replicas = min(replicas, len(p.Replicas))
+		}
+		repair := broker.ReplicationRepair(n.config, name, replicas, brokers)
+		if repair != "" && !slices.Contains(n.repairsLogged, repair) {
+			n.repairsLogged = append(n.repairsLogged, repair)
+			ledger.BrokerChange.Tell(n.logger, slog.LevelWarn, "internal topic has too few replicas for this cluster",
+				"topic", name, "replicas", replicas, "brokers", brokers, "repair", repair)
+		}
+	}
+}

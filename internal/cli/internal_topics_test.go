@@ -1,0 +1,127 @@
+package cli
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+var smallInternalTopics = []string{
+	"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "group.initial.rebalance.delay.ms=0",
+}
+
+// awaitInternalTopics triggers the creation of the internal topics, and waits until they have that many replicas.
+func awaitInternalTopics(t *testing.T, n *node, replicas int, txnMinISR string) {
+	t.Helper()
+	client := clientOf(t, n)
+	for kind, name := range []string{coordinator.GroupTopic, coordinator.TransactionTopic, ledger.Topic} {
+		until(t, fmt.Sprintf("%s has %d replicas", name, replicas), func() bool {
+			n.brokerAPI.CreateLedgerTopic()
+			req := &kmsg.FindCoordinatorRequest{CoordinatorType: int8(kind % 2), CoordinatorKeys: []string{"k"}}
+			_, _ = client.SeedBrokers()[0].Request(t.Context(), req)
+			p, ok := n.broker.Image().Partition(name, 0)
+			return ok && len(p.Replicas) == replicas
+		})
+	}
+	until(t, "min.insync.replicas is "+txnMinISR, func() bool {
+		topic := metadata.ConfigResource{Type: metadata.ResourceTopic, Name: coordinator.TransactionTopic}
+		return n.broker.Image().Config(topic)["min.insync.replicas"] == txnMinISR
+	})
+}
+
+// A client that arrives while only one broker has registered does not cause topics with one replica.
+func TestInternalTopicsOfAClusterHaveKafkasDefaults(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	tr.apart = true
+	tr.startWith(smallInternalTopics, 1, 2, 3, 11)
+	first := tr.nodes[11]
+	first.brokerAPI.CreateLedgerTopic()
+	tr.startWith(smallInternalTopics, 12, 13)
+	awaitInternalTopics(t, first, 3, "2")
+}
+
+func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	set := append([]string{fmt.Sprint("controller.quorum.voters=1@127.0.0.1:", tr.ports[1])}, smallInternalTopics...)
+	tr.startWith(set, 1)
+	first := tr.nodes[1]
+	awaitInternalTopics(t, first, 1, "1")
+	tr.apart = true
+	tr.startWith(set, 11, 12)
+	until(t, "the broker warns", func() bool {
+		for _, e := range first.ledger.Read(time.Now(), ledger.ID{}, 1000).Events {
+			if strings.Contains(eventLine(e), "plan __consumer_offsets --replication-factor 3") {
+				return true
+			}
+		}
+		return false
+	})
+	describe := func() string { return runAt(first.server.Addr("PLAINTEXT").String(), "", "cluster", "describe").err }
+	until(t, "cluster describe warns", func() bool { return strings.Count(describe(), "on 3 brokers") == 3 })
+	for _, warning := range strings.Split(describe(), "repair: ")[1:] {
+		repair, _, _ := strings.Cut(warning, "\n")
+		for command := range strings.SplitSeq(repair, " && ") {
+			args := strings.Fields(command)[1:]
+			if last := &args[len(args)-1]; strings.HasSuffix(*last, ".json") {
+				*last = filepath.Join(tr.dir, *last)
+			}
+			tr.ok(args...)
+		}
+	}
+	awaitInternalTopics(t, first, 3, "2")
+	until(t, "the warnings are gone", func() bool { return describe() == "" })
+}
+
+// With a broker down, each command prints what it could get, says that the result is incomplete, and exits with 1.
+func TestPartialResultsExitWithStatus1(t *testing.T) {
+	t.Parallel()
+	tr := newTrio(t)
+	tr.startWith(append([]string{
+		"offsets.topic.replication.factor=1", "transaction.state.log.replication.factor=1",
+	}, smallInternalTopics...), 1, 2, 3)
+	awaitInternalTopics(t, tr.nodes[1], 1, "1")
+	tr.ok("topic", "create", "spread", "--partitions", "3", "--replication-factor", "1")
+	image := tr.nodes[tr.leader()].host.Committed()
+	events, _ := image.Partition(ledger.Topic, 0)
+	down, group, offline := events.Leader, "", int32(0)
+	for i, name := range []string{"c", "a", "b"} { // these hash to partitions 0, 1 and 2
+		tr.ok("group", "reset-offsets", name, "--topic", "spread", "--to", "earliest", "--execute")
+		if p, _ := image.Partition(coordinator.GroupTopic, int32(i)); p.Leader != down {
+			group = name
+		}
+		if p, _ := image.Partition("spread", int32(i)); p.Leader == down {
+			offline = p.ID
+		}
+	}
+	commands := map[string]string{
+		"group list": "Empty", "group describe " + group: "spread", "group explain " + group: "spread",
+		"txn list": "STATE", "cluster log-dirs": "online", "topic describe spread": "ISR", "events": "spread",
+		fmt.Sprint("partition history spread ", offline): "EPOCH",
+	}
+	for command := range commands {
+		until(t, command+" succeeds", func() bool { return runAt(tr.bootstrap(), "", strings.Fields(command)...).status == 0 })
+	}
+	tr.stop(int(down))
+	tr.awaitFenced(down)
+	var all sync.WaitGroup
+	for command, shown := range commands {
+		all.Go(func() {
+			r := runAt(tr.bootstrap(), "", strings.Fields(command)...)
+			if r.status != 1 || !strings.Contains(r.err, "the result is incomplete") || !strings.Contains(r.out, shown) {
+				t.Errorf("%s: status %d\n%s%s", command, r.status, r.out, r.err)
+			}
+		})
+	}
+	all.Wait()
+}
