@@ -14,9 +14,9 @@ help: ## list the targets
 build: ## build the static binary into bin/stele
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
 
-cross: ## compile the binary and the consumer package for Linux and macOS, amd64 and arm64
+cross: ## compile all packages for Linux and macOS, amd64 and arm64
 	for os in linux darwin; do for arch in amd64 arm64; do \
-		CGO_ENABLED=0 GOOS=$$os GOARCH=$$arch $(GO) build -o bin/$$os-$$arch/ ./cmd/stele ./consumer || exit 1; \
+		CGO_ENABLED=0 GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
 	done; done
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data

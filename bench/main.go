@@ -1,3 +1,5 @@
+//go:build linux
+
 // Command bench measures Stele and Apache Kafka side by side on this machine: the processor time and speed of writing
 // and reading, latency, memory and starts. Both get the same load from the same generators, in turn, in rounds that
 // alternate which comes first; what is judged is the ratio within a round. It prints markdown, and JSON with -json.

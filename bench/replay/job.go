@@ -1,3 +1,5 @@
+//go:build linux
+
 // Package replay is a load generator that hardly costs anything: it sends Produce frames that were built before the
 // clock started, over plain TCP, and drops what it fetches inside the kernel. On two cores that leaves one to the broker
 // and shows the broker's cost, not a client's.
