@@ -362,10 +362,10 @@ func TestDescribedThoughOneHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	addr := tr.nodes[11].server.Addr("PLAINTEXT").String()
-	stele := func(args ...string) result {
+	stele := func(status int, args ...string) result {
 		t.Helper()
 		r := runAt(addr, "", args...)
-		if r.status != 0 {
+		if r.status != status {
 			t.Fatalf("stele %s: status %d: %s", strings.Join(args, " "), r.status, r.err)
 		}
 		return r
@@ -378,13 +378,13 @@ func TestDescribedThoughOneHangs(t *testing.T) {
 	if made := ask[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
-	until(t, "the topic is there", func() bool { return strings.Contains(stele("topic", "list").out, "t ") })
-	described := stele("topic", "describe", "t").out
+	until(t, "the topic is there", func() bool { return strings.Contains(stele(0, "topic", "list").out, "t ") })
+	described := stele(1, "topic", "describe", "t").out
 	if !strings.Contains(described, "its leader, broker 12, does not answer") || strings.Count(described, "does not answer") != 1 {
 		t.Errorf("topic describe:\n%s", described)
 	}
-	r := stele("cluster", "describe")
-	if !strings.Contains(r.err, "log directories of broker 12: no answer within 3s") || strings.Count(r.err, "note:") != 1 || strings.Count(r.out, "voter") != 2 || !strings.Contains(r.out, "topics 1, partitions 2") {
+	r := stele(1, "cluster", "describe")
+	if !strings.Contains(r.err, "log directories of broker 12: no answer within 3s") || strings.Count(r.err, "no answer") != 1 || strings.Count(r.out, "voter") != 2 || !strings.Contains(r.out, "topics 1, partitions 2") {
 		t.Errorf("cluster describe:\n%s\n%s", r.out, r.err)
 	}
 	tr.stop(1)

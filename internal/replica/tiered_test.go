@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -47,7 +46,7 @@ func TestTieredReplicasStayOffline(t *testing.T) {
 	offline("enabled while open", "t")
 	n.restart(report)
 	offline("found at start", "t")
-	if _, open := n.m.o.Dirs.Get(log.TopicPartition{Topic: "t"}); open {
+	if _, open := n.m.o.Dirs.Log("t", 0); open {
 		t.Error("the log was opened")
 	}
 	n.create("moved", 1, 2)
