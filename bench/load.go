@@ -59,44 +59,18 @@ func (l load) job(kind string, s server, topic string) replay.Job {
 		Codec: l.codec, Acks: l.acks, Conns: l.conns, Rate: l.rate}
 }
 
-// warm puts the servers to work before anything is measured: a JVM is judged warm.
-func (b *bench) warm(servers []server) error {
-	seconds := 4 * b.seconds / 2
+// inTurn warms each server up with the row's own load, then measures them round by round, in alternating order.
+func (b *bench) inTurn(servers []server, r *row, measure func(s server, round int) (map[string]float64, error)) ([]sample, error) {
 	for _, s := range servers {
-		for _, l := range []load{
-			{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 4, acks: -1},
-			{partitions: 16, record: 1 << 10, batch: 16 << 10, conns: 1, acks: -1, codec: record.Zstd},
-			{partitions: 16, record: 1 << 10, batch: 0, conns: 4, acks: -1},
-		} {
-			if err := b.createTopic(s, "warm", l.partitions); err != nil {
-				return err
-			}
-			job := l.job(replay.Produce, s, "warm")
-			job.Seconds, job.Bytes = seconds, b.bytes
-			if _, err := b.replayed(job); err != nil {
-				return err
-			}
-			if l.codec == record.None {
-				job.Kind, job.Seconds = replay.Consume, seconds/2
-				if _, err := b.replayed(job); err != nil {
-					return err
-				}
-			}
-			if err := b.deleteTopic(s, "warm"); err != nil {
-				return err
-			}
+		if err := warmUp(s.name(), func(round int) (map[string]float64, error) { return measure(s, round) }); err != nil {
+			return nil, err
 		}
 	}
-	return nil
-}
-
-// inTurn measures the servers beside each other: once for nothing, then round by round, in alternating order.
-func (b *bench) inTurn(servers []server, r *row, measure func(s server, round int) (map[string]float64, error)) ([]sample, error) {
 	var samples []sample
-	for round := -1; round < b.rounds; round++ {
+	for round := range b.rounds {
 		s := sample{}
 		for i := range servers {
-			which := servers[(i+max(round, 0))%len(servers)]
+			which := servers[(i+round)%len(servers)]
 			profiled := func() {}
 			if st, ok := which.(*stele); ok && b.profile != "" && round == 0 {
 				profiled = b.profiled(st, r.name)
@@ -116,9 +90,7 @@ func (b *bench) inTurn(servers []server, r *row, measure func(s server, round in
 			values["memory"] = float64(peak) / mega
 			s[which.name()] = values
 		}
-		if round >= 0 {
-			samples = append(samples, s)
-		}
+		samples = append(samples, s)
 	}
 	return samples, nil
 }
@@ -148,7 +120,7 @@ const manyPartitions = 100
 func (b *bench) produceRow(servers []server, r *row) ([]figure, error) {
 	keep := r.load.partitions >= manyPartitions
 	samples, err := b.inTurn(servers, r, func(s server, round int) (map[string]float64, error) {
-		if !keep || round < 0 {
+		if !keep || round == firstWarmUpRound {
 			if err := b.createTopic(s, "produce", r.load.partitions); err != nil {
 				return nil, err
 			}

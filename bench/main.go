@@ -142,9 +142,6 @@ func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 		}
 		defer stop()
 		servers = started
-		if err := b.warm(servers); err != nil {
-			return err
-		}
 	}
 	for _, r := range rows {
 		if err := b.ctx.Err(); err != nil {

@@ -1,10 +1,8 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -92,10 +90,6 @@ func (b *bench) withTopics(c *trio, partitions int, replicas [][]int32, measure 
 	})
 }
 
-// steadyRounds is how many rounds in a row must bring no gain of a tenth before a cluster counts as warm. A fixed time would
-// not do: three JVMs compile on the cores that they work on.
-const steadyRounds = 3
-
 // warmTrios measures the clusters warm, each time on new topics.
 func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure func(c *trio, topics []string) (map[string]float64, error)) ([]sample, error) {
 	once := func(c *trio, round int) (map[string]float64, error) {
@@ -112,15 +106,8 @@ func (b *bench) warmTrios(r *row, partitions int, replicas [][]int32, measure fu
 		return nil, err
 	}
 	for _, c := range b.clusters {
-		for best, steady := math.Inf(1), 0; steady < steadyRounds; {
-			values, err := once(c, -1)
-			if err != nil {
-				return nil, err
-			}
-			steady++
-			if cost := cmp.Or(values["cpu"], values["p50"]); cost < 0.9*best {
-				best, steady = cost, 0
-			}
+		if err := warmUp(c.kind, func(round int) (map[string]float64, error) { return once(c, round) }); err != nil {
+			return nil, err
 		}
 	}
 	return b.trios(once)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -26,6 +27,7 @@ type FollowOptions struct {
 	MaxBytes         int32 // per partition
 	ResponseMaxBytes int32
 	SocketTimeout    time.Duration // replica.socket.timeout.ms, beside MaxWait
+	ReceiveBuffer    int           // replica.socket.receive.buffer.bytes; 0: sized by the kernel
 }
 
 // Leader makes an endpoint of another broker, as replica.Options.Leader wants it.
@@ -74,7 +76,11 @@ func (l *leaderEndpoint) connect(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-	conn, err := wire.Dial(limited, l.broker.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID)})
+	conn, err := wire.Dial(limited, l.broker.opts.Dial, addr, wire.DialOptions{
+		ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID), ReceiveBuffer: l.o.ReceiveBuffer,
+		// A leader returns the first batch whatever its size (KIP-74), so no local setting bounds the response.
+		MaxFrame: math.MaxInt32,
+	})
 	if err != nil {
 		return err
 	}

@@ -13,14 +13,15 @@ import (
 // TopicConfig is what a topic's log is to do under an image: its own settings, then
 // this broker's dynamic ones, the cluster's, the file's, the defaults.
 func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, topic string) replica.TopicConfig {
-	layers := brokerLayers(image, static, nodeID)
+	layers := Layers(image, static, nodeID)
 	values := layers.Topic(image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	own := layers.EffectiveBroker()
 	c := log.Config{
 		SegmentBytes: int32(values.Int("segment.bytes")), SegmentMs: values.Long("segment.ms"), SegmentJitterMs: values.Long("segment.jitter.ms"),
 		SegmentIndexBytes: int32(values.Int("segment.index.bytes")), IndexIntervalBytes: int32(values.Int("index.interval.bytes")),
 		Preallocate: values.Bool("preallocate"), MaxMessageBytes: int32(values.Int("max.message.bytes")),
-		CompressionType: values.String("compression.type"), GzipLevel: values.Int("compression.gzip.level"),
+		MaxDecompressedBytes: values.Long("max.decompressed.message.bytes"),
+		CompressionType:      values.String("compression.type"), GzipLevel: values.Int("compression.gzip.level"),
 		LZ4Level: values.Int("compression.lz4.level"), ZstdLevel: values.Int("compression.zstd.level"),
 		LogAppendTime:        values.String("message.timestamp.type") == "LogAppendTime",
 		TimestampBeforeMaxMs: values.Long("message.timestamp.before.max.ms"), TimestampAfterMaxMs: values.Long("message.timestamp.after.max.ms"),
@@ -67,8 +68,8 @@ func ReplicationRates(image *metadata.Image, static *config.Broker, nodeID int32
 		Moves: own.Long("replica.alter.log.dirs.io.max.bytes.per.second")}
 }
 
-// brokerLayers are a broker's own settings under an image.
-func brokerLayers(image *metadata.Image, static *config.Broker, nodeID int32) config.Layers {
+// Layers returns the dynamic and static settings of a broker.
+func Layers(image *metadata.Image, static *config.Broker, nodeID int32) config.Layers {
 	return config.Layers{
 		Broker:  image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: strconv.Itoa(int(nodeID))}),
 		Cluster: image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker}),
@@ -78,12 +79,12 @@ func brokerLayers(image *metadata.Image, static *config.Broker, nodeID int32) co
 
 // Settings are the settings of a broker under an image: its own dynamic ones, the cluster's, the file's, the defaults.
 func Settings(image *metadata.Image, static *config.Broker, nodeID int32) config.Values {
-	return brokerLayers(image, static, nodeID).EffectiveBroker()
+	return Layers(image, static, nodeID).EffectiveBroker()
 }
 
 // CleanerConfig is how compaction runs on this broker under an image.
 func CleanerConfig(image *metadata.Image, static *config.Broker, nodeID int32) log.CleanerOptions {
-	own := brokerLayers(image, static, nodeID).EffectiveBroker()
+	own := Layers(image, static, nodeID).EffectiveBroker()
 	o := log.CleanerOptions{
 		Threads: own.Int("log.cleaner.threads"), DedupeBufferBytes: own.Long("log.cleaner.dedupe.buffer.size"),
 		LoadFactor: own.Double("log.cleaner.io.buffer.load.factor"), MaxBytesPerSecond: own.Double("log.cleaner.io.max.bytes.per.second"),

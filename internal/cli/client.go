@@ -21,6 +21,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // requestTimeout bounds one command's talk with the cluster where the command
@@ -183,7 +184,7 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 			if err != nil || ms <= 0 {
 				return nil, nil, usagef("--command-config %s: %s=%s: a positive number of milliseconds", e.commandConfig, name, value)
 			}
-			options = append(options, kgo.RequestTimeoutOverhead(time.Duration(ms)*time.Millisecond))
+			options = append(options, kgo.RequestTimeoutOverhead(saturate.Millis(int64(ms))))
 		case "client.rack":
 			options = append(options, kgo.Rack(value))
 		case "security.protocol":

@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/config"
 )
 
 // configTarget is whose configuration a command means.
@@ -243,6 +245,11 @@ func (e *env) setConfigs(ctx context.Context, admin *kadm.Client, target configT
 	for _, result := range results {
 		if result.Err != nil {
 			return failed(what, result.Err, result.ErrMessage)
+		}
+	}
+	for _, change := range changes {
+		if d, ok := config.LookupBroker(change.Name); ok && change.Value != nil && d.Support.Level == config.Tuning {
+			fmt.Fprintf(e.err, "warning: Stele brokers ignore %s: %s\n", change.Name, d.Support.Reason)
 		}
 	}
 	if dryRun {

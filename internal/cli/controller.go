@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -200,8 +201,10 @@ func (n *node) startQuorum(ctx context.Context) error {
 		Config: quorum.Config{
 			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")), SegmentMs: n.config.Long("metadata.log.segment.ms"),
 			Snapshots: quorum.SnapshotRules{
-				BytesBetween: n.config.Long("metadata.log.max.record.bytes.between.snapshots"), MaxInterval: n.config.Duration("metadata.log.max.snapshot.interval.ms"),
-				RetentionBytes: n.config.Long("metadata.max.retention.bytes"), Retention: n.config.Duration("metadata.max.retention.ms"),
+				BytesBetween: n.config.Long("metadata.log.max.record.bytes.between.snapshots"), MaxInterval: orNever(n.config.Duration("metadata.log.max.snapshot.interval.ms")),
+				// SnapshotRules treats zero as the default; the smallest positive value retains nothing either.
+				RetentionBytes: cmp.Or(n.config.Long("metadata.max.retention.bytes"), 1),
+				Retention:      cmp.Or(n.config.Duration("metadata.max.retention.ms"), 1),
 			},
 			ElectionTimeout: n.config.Duration("controller.quorum.election.timeout.ms"),
 		},

@@ -3,6 +3,7 @@ package cli
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -74,6 +75,23 @@ func code(text string) string {
 	return "`" + cell(text) + "`"
 }
 
+const providersSection = `## Config providers
+
+Static settings can refer to environment variables and files through Kafka's three built-in providers:
+
+    config.providers=env,file,dir
+    config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
+    config.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider
+    config.providers.dir.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
+    advertised.listeners=PLAINTEXT://${env:POD_NAME}:9092
+    broker.rack=${file:/etc/stele/node.properties:rack}
+    delegation.token.secret.key=${dir:/run/secrets:token-key}
+
+The provider parameters allowlist.pattern and allowed.paths are enforced. A reference that cannot be resolved is an
+error at startup; Kafka would use it as a literal value.
+
+`
+
 func configurationPage() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration
@@ -112,24 +130,31 @@ Names, types and defaults are Apache Kafka's. A setting is looked for in this or
 		}
 		b.WriteByte('\n')
 	}
-	works := func(d *config.Def) bool { return !d.Accepted }
+	works := func(d *config.Def) bool { return d.Support.Level == config.Effective }
 	section("Node", "What a node itself uses.", config.BrokerDefs(), true, works)
 	section("Topic", "Set with `stele topic create --config`, `stele topic alter --config` or `stele config set --topic`.", config.TopicDefs(), false, works)
 	section("Group", "Settings of one consumer group.", config.GroupDefs(), false, works)
-	b.WriteString("## Accepted, without effect\n\nThese are known, checked and described, so that a configuration of Kafka's can be used as it is; setting one on a node is warned about at start.\n\n")
-	for _, table := range []struct {
-		title string
-		defs  []*config.Def
-	}{{"Node", config.BrokerDefs()}, {"Topic", config.TopicDefs()}, {"Group", config.GroupDefs()}} {
-		var names []string
-		for _, d := range table.defs {
-			if d.Accepted && !d.Internal {
-				names = append(names, "`"+d.Name+"`")
+	b.WriteString(providersSection)
+	for _, level := range []struct {
+		level       config.SupportLevel
+		title, lead string
+	}{
+		{config.Tuning, "Ignored with a warning", "A node logs a warning when one of these is set, at startup or dynamically."},
+		{config.Inactive, "Parameters of unsupported features", "A node starts with a warning, because Kafka's example " +
+			"files contain some of these. A dynamic change to a value other than the default is rejected."},
+		{config.Unsupported, "Rejected", "A value other than the default is rejected, at startup and dynamically."},
+	} {
+		fmt.Fprintf(&b, "## %s\n\n%s\n\n| reason | settings |\n| --- | --- |\n", level.title, level.lead)
+		byReason := map[string][]string{}
+		for _, d := range slices.Concat(config.BrokerDefs(), config.TopicDefs(), config.GroupDefs()) {
+			if d.Support.Level == level.level {
+				byReason[d.Support.Reason] = append(byReason[d.Support.Reason], code(d.Name))
 			}
 		}
-		if len(names) > 0 {
-			fmt.Fprintf(&b, "%s: %s\n\n", table.title, strings.Join(names, ", "))
+		for _, reason := range slices.Sorted(maps.Keys(byReason)) {
+			fmt.Fprintf(&b, "| %s | %s |\n", reason, strings.Join(byReason[reason], ", "))
 		}
+		b.WriteByte('\n')
 	}
 	return strings.TrimRight(b.String(), "\n") + "\n"
 }

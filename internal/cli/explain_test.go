@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"testing"
@@ -188,4 +189,14 @@ func (w *countingWriter) Write(b []byte) (int, error) {
 		w.done()
 	}
 	return len(b), nil
+}
+
+func TestLongestRetentionPredictsNoDeletion(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	p := partitionExplanation{Lag: 5, HighWatermark: 5, NextTime: &now, LogStartTime: new(now.Add(-time.Hour)), LogEndTime: &now, size: 100}
+	p.retention.deletes, p.retention.ms, p.retention.bytes = true, math.MaxInt64, math.MaxInt64
+	if left, ok := p.untilRetention(now); ok {
+		t.Errorf("deletion predicted in %v", left)
+	}
 }

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // What a partition comes to, from the worst down. Consumers that are running know better than their last commit does,
@@ -79,15 +81,15 @@ func (p *partitionExplanation) untilRetention(now time.Time) (left time.Duration
 	if !p.retention.deletes || p.CommittedOffset < p.LogStart || p.Lag <= 0 {
 		return 0, false
 	}
-	if p.retention.ms >= 0 && p.NextTime != nil {
-		left, ok = max(0, p.NextTime.Add(time.Duration(p.retention.ms)*time.Millisecond).Sub(now)), true
+	if keep := saturate.Millis(p.retention.ms); keep >= 0 && keep < saturate.MaxDuration && p.NextTime != nil {
+		left, ok = max(0, p.NextTime.Add(keep).Sub(now)), true
 	}
 	if p.retention.bytes >= 0 && p.size > 0 && p.HighWatermark > p.LogStart && p.LogStartTime != nil && p.LogEndTime != nil {
 		perRecord := float64(p.size) / float64(p.HighWatermark-p.LogStart)
 		span := p.LogEndTime.Sub(*p.LogStartTime).Seconds()
 		if room := float64(p.retention.bytes) - perRecord*float64(p.Lag); span > 0 {
-			bySize := time.Duration(max(0, room) / (float64(p.size) / span) * float64(time.Second))
-			if !ok || bySize < left {
+			bySize := saturate.Seconds(max(0, room) / (float64(p.size) / span))
+			if bySize < saturate.MaxDuration && (!ok || bySize < left) {
 				left, ok = bySize, true
 			}
 		}
@@ -243,7 +245,7 @@ func (p *partitionExplanation) judgeProgress(members bool) {
 				p.Verdict += ": it stands still"
 				p.Advice = "is the consumer stuck at a record, or slow to commit? its log says"
 			case gain > 0:
-				p.Verdict += ": caught up in " + inWords(time.Duration(float64(p.Lag)/gain*float64(time.Second)))
+				p.Verdict += ": caught up in " + inWords(saturate.Seconds(float64(p.Lag)/gain))
 			default:
 				p.Verdict += ": it falls behind"
 				p.Advice = "more members (there are as many as partitions at most), or less work for each record"

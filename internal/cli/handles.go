@@ -32,15 +32,8 @@ func maxOpenFiles(setting, handles int) int {
 	return min(handles/4, mostOpenFiles)
 }
 
-// maxConnections is the bound on connections, -1 for none: the configured one, or fewer when handles would not be enough
-// for those and the files. One connection too many is refused; a file that cannot be opened refuses a write.
-func maxConnections(configured, fileSetting, handles int) int {
-	if handles == math.MaxInt32 {
-		return configured
-	}
-	left := max(16, handles-spareHandles-maxOpenFiles(fileSetting, handles))
-	if configured < 0 {
-		return left
-	}
-	return min(configured, left)
+// maxSockets returns how many connections fit beside the segment files. Rejecting a connection is better than failing
+// a write because a file cannot be opened.
+func maxSockets(fileSetting, handles int) int {
+	return max(16, handles-spareHandles-maxOpenFiles(fileSetting, handles))
 }

@@ -42,7 +42,7 @@ func (n *node) listenHTTP() error {
 	metrics.Register(n.collect)
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
-	endpoint, err := telemetry.Start(addr, pages)
+	endpoint, err := telemetry.Start(n.seams.Listen, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("http.listen: %s is in use by another process; stop it, or give this node another with --set http.listen=host:port (empty: none)", addr)
 	}

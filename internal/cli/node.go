@@ -8,7 +8,6 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -146,16 +145,15 @@ func (n *node) unwind() {
 
 // listen binds every listener. Requests that come before their part is there wait.
 func (n *node) listen() error {
-	overrides, err := n.config.ConnectionsPerIPOverrides()
-	if err != nil {
-		return err
-	}
 	opts := server.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.authorizer,
 		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.config.Long("queued.max.request.bytes"),
-		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")), MaxConnections: maxConnections(orNever(n.config.Int("max.connections")), n.config.Int("log.max.open.files"), handleLimit()),
-		MaxConnectionsPerIP: orNever(n.config.Int("max.connections.per.ip")), MaxConnectionsPerIPOverrides: overrides,
-		Listen: n.seams.Listen,
+		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")),
+		Limits:        new(config.Layers{Static: n.config}.ConnectionLimits()),
+		MaxSockets:    maxSockets(n.config.Int("log.max.open.files"), handleLimit()),
+		ReceiveBuffer: n.config.Values().SocketBuffer("socket.receive.buffer.bytes"),
+		SendBuffer:    n.config.Values().SocketBuffer("socket.send.buffer.bytes"),
+		Listen:        n.seams.Listen,
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()
@@ -197,7 +195,10 @@ func (n *node) listen() error {
 
 func (n *node) listener(l config.Listener, scope wire.Scope) server.Listener {
 	protocol, err := n.config.SecurityProtocol(l.Name)
-	return server.Listener{Name: l.Name, Address: l.Address(), Scope: scope, Protected: err == nil && protocol != config.Plaintext}
+	return server.Listener{
+		Name: l.Name, Address: l.Address(), Scope: scope, Protected: err == nil && protocol != config.Plaintext,
+		Dedicated: l.Name == n.config.InterBrokerListener() && len(n.config.ClientListeners()) > 1,
+	}
 }
 
 // openDirectories locks the data directories, then formats those that are new.
@@ -324,7 +325,7 @@ func (n *node) startBroker() error {
 			return broker.TopicConfig(image, n.config, n.id, topic)
 		},
 		Rates:         func(image *metadata.Image) replica.Rates { return broker.ReplicationRates(image, n.config, n.id) },
-		MoveThreads:   n.moveThreads(),
+		MoveThreads:   n.config.Int("num.replica.alter.log.dirs.threads"),
 		Cleaner:       func(image *metadata.Image) log.CleanerOptions { return broker.CleanerConfig(image, n.config, n.id) },
 		ReplicaLagMax: n.config.Duration("replica.lag.time.max.ms"), FetchMaxBytes: n.config.Int("fetch.max.bytes"),
 		HighWatermarkCheckpointInterval: n.config.Duration("replica.high.watermark.checkpoint.interval.ms"),
@@ -335,8 +336,11 @@ func (n *node) startBroker() error {
 		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
 		DirectoryFailed:                 n.directoryFailed,
 		Leader:                          n.leader, Follow: n.seams.Follow, Now: n.seams.Now,
-		Fetchers: n.config.Int("num.replica.fetchers"), FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
-		RackAware: rackAware(n.config.String("replica.selector.class")),
+		Fetchers: func(image *metadata.Image) int {
+			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
+		},
+		FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
+		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
 		AlterPartition: func(topic metadata.UUID, change replica.AlterPartition, done func(replica.AlterOutcome, replica.LeaderAndISR)) {
 			n.broker.AlterPartition(topic, change, done)
 		},
@@ -358,14 +362,14 @@ func (n *node) startBroker() error {
 	})
 	n.groups = coordinator.New(coordinator.Options{
 		Config: group.Config{
-			MinSessionTimeout: n.config.Duration("group.min.session.timeout.ms"), MaxSessionTimeout: n.config.Duration("group.max.session.timeout.ms"),
+			MinSessionTimeout: orNever(n.config.Duration("group.min.session.timeout.ms")), MaxSessionTimeout: n.config.Duration("group.max.session.timeout.ms"),
 			InitialRebalanceDelay: orNever(n.config.Duration("group.initial.rebalance.delay.ms")), MaxSize: n.config.Int("group.max.size"),
-			OffsetMetadataMaxBytes: n.config.Int("offset.metadata.max.bytes"), OffsetsRetention: time.Duration(n.config.Long("offsets.retention.minutes")) * time.Minute,
+			OffsetMetadataMaxBytes: orNever(n.config.Int("offset.metadata.max.bytes")), OffsetsRetention: n.config.Duration("offsets.retention.minutes"),
 			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
 			Memory:          &group.Memory{Max: n.config.Long("group.coordinator.max.bytes")},
 			ConsumerMaxSize: n.config.Int("group.consumer.max.size"), ConsumerAssignors: n.config.List("group.consumer.assignors"),
 			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
-			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config),
+			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config, n.id),
 		},
 		Now: n.seams.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
 	})
@@ -420,10 +424,10 @@ func mayMigrate(c *config.Broker, direction string) bool {
 }
 
 // consumerSettings are those of a group: its own, or else the node's.
-func consumerSettings(static *config.Broker) func(*metadata.Image, string) group.ConsumerSettings {
+func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image, string) group.ConsumerSettings {
 	return func(image *metadata.Image, id string) group.ConsumerSettings {
 		own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
-		values := config.Layers{Static: static, Cluster: image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker})}.Group(own)
+		values := broker.Layers(image, static, nodeID).Group(own)
 		return group.ConsumerSettings{
 			SessionTimeout:     values.Duration("consumer.session.timeout.ms"),
 			HeartbeatInterval:  values.Duration("consumer.heartbeat.interval.ms"),
@@ -432,25 +436,15 @@ func consumerSettings(static *config.Broker) func(*metadata.Image, string) group
 	}
 }
 
-// moveThreads is num.replica.alter.log.dirs.threads, 0 when it is not set.
-func (n *node) moveThreads() int {
-	if n.config.IsSet("num.replica.alter.log.dirs.threads") {
-		return n.config.Int("num.replica.alter.log.dirs.threads")
-	}
-	return 0
-}
-
 // followOptions say how partitions are copied from other brokers.
 func (n *node) followOptions() broker.FollowOptions {
 	return broker.FollowOptions{
 		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"), MinBytes: int32(n.config.Int("replica.fetch.min.bytes")),
 		MaxBytes: int32(n.config.Int("replica.fetch.max.bytes")), ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
 		SocketTimeout: n.config.Duration("replica.socket.timeout.ms"),
+		ReceiveBuffer: n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
 	}
 }
-
-// rackAware says whether replica.selector.class names Kafka's selector by rack.
-func rackAware(class string) bool { return strings.HasSuffix(class, "RackAwareReplicaSelector") }
 
 // standing shows in /readyz how the broker stands with its controller.
 func (n *node) standing(trouble string) {
@@ -471,13 +465,38 @@ func (n *node) publish(image *metadata.Image, delta *metadata.Delta) error {
 			return err
 		}
 	}
-	n.cordon(image)
-	own := broker.Settings(image, n.config, n.id)
-	n.dirs.SetRoomLimits(log.RoomLimits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.reconfigure(image, delta)
 	n.replicas.Apply(image, delta)
 	n.groups.Apply(n.id, n.replicas, image, delta)
 	n.txns.Apply(n.id, n.replicas, image, delta)
 	return nil
+}
+
+// reconfigure applies the dynamic broker settings that the replica manager does not read itself, and warns about new
+// values that have no effect.
+func (n *node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
+	n.cordon(image)
+	if delta != nil && len(delta.Configs) == 0 {
+		return
+	}
+	now, before := broker.Layers(image, n.config, n.id), broker.Layers(n.broker.Image(), n.config, n.id)
+	own := now.EffectiveBroker()
+	n.dirs.SetRoomLimits(log.RoomLimits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.server.SetConnectionLimits(now.ConnectionLimits())
+	warn := func(values, old map[string]string) {
+		for name, value := range values {
+			if reason := config.IgnoredDynamic(name, value); reason != "" && old[name] != value {
+				n.logger.Warn("dynamic setting ignored", "name", name, "cause", reason)
+			}
+		}
+	}
+	warn(now.Cluster, before.Cluster)
+	warn(now.Broker, before.Broker)
+	for resource := range image.ConfigResources().All() {
+		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) {
+			n.logger.Warn("client metrics subscription ignored: client telemetry is not supported", "name", resource.Name)
+		}
+	}
 }
 
 // cordon keeps new replicas out of the directories that cordoned.log.dirs names, and tells the controller.
@@ -524,7 +543,7 @@ func (n *node) features() server.Features {
 	image := metadata.EmptyImage()
 	if newest := n.image.Load(); newest != nil {
 		image = (*newest)()
-		if n.host != nil && n.host.KRaftVersion() > 0 { // the quorum's own, which no record finalizes
+		if n.host != nil && n.host.KRaftVersion() > image.Feature(metadata.FeatureKRaftVersion) { // set by a control record
 			finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
 			finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = metadata.FeatureKRaftVersion, n.host.KRaftVersion(), n.host.KRaftVersion()
 			shown.Finalized = append(shown.Finalized, finalized)

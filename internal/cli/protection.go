@@ -18,8 +18,5 @@ func refuseUnprotected(c *config.Broker) error {
 			return fmt.Errorf("listener %s: TLS and SASL are not served by this version: map it to PLAINTEXT in listener.security.protocol.map and guard its port by other means", l.Name)
 		}
 	}
-	if class := c.String("authorizer.class.name"); class != "" {
-		return fmt.Errorf("authorizer.class.name=%s: this version has no authorizer and would allow everything: remove the setting and guard the ports by other means", class)
-	}
 	return nil
 }

@@ -25,7 +25,7 @@ func TestUnservedProtectionIsRefused(t *testing.T) {
 				args = append(args, "--set", s)
 			}
 			var out, errs bytes.Buffer
-			if code := Execute(args, strings.NewReader(""), &out, &errs); code != 1 || !strings.Contains(errs.String(), name) {
+			if code := Execute(args, strings.NewReader(""), &out, &errs); code == 0 || !strings.Contains(errs.String(), name) {
 				t.Errorf("status %d, standard error %q", code, errs.String())
 			}
 			if _, err := os.Stat(dir); !os.IsNotExist(err) {

@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // mover carries out plans through Kafka's admin API (KIP-455). It keeps no state: how far a plan is, the cluster tells.
@@ -128,7 +130,7 @@ func (c *copyMeter) pace(left int64, now time.Time) string {
 		return ", not catching up: paused, or producers write faster than the throttle (`stele partition throttle`)"
 	}
 	rate := float64(first.left-left) / span.Seconds()
-	return fmt.Sprintf(", %s/s, about %v left", bytesOf(int64(rate)), time.Duration(float64(left)/rate+1)*time.Second)
+	return fmt.Sprintf(", %s/s, about %v left", bytesOf(int64(rate)), saturate.Seconds(float64(left)/rate+1).Truncate(time.Second))
 }
 
 // verify fails unless the plan is done. If it is, the throttle goes and the new preferred leaders take over.

@@ -9,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // reassignPlan is the file of kafka-reassign-partitions.sh with two more fields, which that tool ignores: the throttle, and
@@ -238,7 +240,7 @@ func (v planView) summary() string {
 }
 
 func (v planView) estimate() string {
-	took := time.Duration(v.Seconds) * time.Second
+	took := saturate.Seconds(float64(v.Seconds)).Truncate(time.Second)
 	if v.Throttle == 0 {
 		return fmt.Sprintf("no throttle: about %v if a broker copies %v", took, assumedRate)
 	}

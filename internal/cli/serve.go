@@ -61,7 +61,7 @@ Settings have Kafka's names. A setting is looked for in --set, then the environm
 }
 
 func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
-	sources := config.Sources{Set: o.set, Env: os.Environ(), FileName: o.configFile, DataDir: o.dataDir}
+	sources := config.Sources{Set: o.set, Env: os.Environ(), FileName: o.configFile, DataDir: o.dataDir, ReadFile: os.ReadFile}
 	if o.configFile != "" {
 		text, err := os.ReadFile(o.configFile)
 		if err != nil {

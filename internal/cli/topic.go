@@ -368,14 +368,28 @@ func newTopicAlter(e *env) *cobra.Command {
 	return cmd
 }
 
+// internalTopicContent describes the state that is lost with each internal topic.
+var internalTopicContent = map[string]string{
+	"__consumer_offsets":    "the committed offsets of every group",
+	"__transaction_state":   "the state of every transaction",
+	"__share_group_state":   "the delivery state of every share group",
+	"__remote_log_metadata": "the index of all tiered segments",
+	"__stele_events":        "the cluster's event history",
+}
+
 func newTopicDelete(e *env) *cobra.Command {
-	var ifThere bool
+	var ifThere, force bool
 	cmd := &cobra.Command{
 		Use:     "delete TOPIC...",
 		Short:   "Delete topics and their records",
 		Example: "  stele topic delete orders\n  stele topic delete orders --if-exists",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
+			for _, topic := range topics {
+				if content, internal := internalTopicContent[topic]; internal && !force {
+					return usagef("%s is an internal topic: deleting it destroys %s; pass --force to confirm", topic, content)
+				}
+			}
 			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
 				results, err := admin.DeleteTopics(ctx, topics...)
 				if err != nil {
@@ -402,6 +416,7 @@ func newTopicDelete(e *env) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&ifThere, "if-exists", false, "succeed when the topic is not there")
+	cmd.Flags().BoolVar(&force, "force", false, "confirm the deletion of an internal topic such as __consumer_offsets")
 	return cmd
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"io"
 	"net"
 	"path/filepath"
 	"strings"
@@ -193,5 +194,14 @@ func TestAssignedWithoutCommit(t *testing.T) {
 		if o.Partition != int32(p) || o.CommittedOffset != -1 || o.CommittedEpoch != -1 || o.Lag != -1 || o.HighWatermark != int64(3-3*p) || o.MemberID == "" {
 			t.Errorf("%+v", o)
 		}
+	}
+}
+
+func TestDeletingAnInternalTopicNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	var errs strings.Builder
+	code := execute(t.Context(), []string{"topic", "delete", "orders", "__consumer_offsets", "-b", "127.0.0.1:1"}, nil, io.Discard, &errs)
+	if code != exitUsage || !strings.Contains(errs.String(), "--force") {
+		t.Errorf("status %d, standard error %q", code, errs.String())
 	}
 }

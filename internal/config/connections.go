@@ -6,26 +6,68 @@ import (
 	"strings"
 )
 
-// ConnectionsPerIPOverrides reads max.connections.per.ip.overrides: the limit of each address that has one of
-// its own. Host names are refused: who is behind one may change while the limit stands.
-func (b *Broker) ConnectionsPerIPOverrides() (map[string]int, error) {
-	const name = "max.connections.per.ip.overrides"
-	overrides := map[string]int{}
-	for _, part := range SplitList(b.String(name)) {
-		bad := &ValueError{name, part, "a list of address:count"}
+// ConnectionLimits bound the number of open connections. A limit of 0 admits none.
+type ConnectionLimits struct {
+	Total      int            // max.connections
+	PerIP      int            // max.connections.per.ip
+	ByIP       map[string]int // max.connections.per.ip.overrides, by canonical IP address
+	ByListener map[string]int // listener.name.NAME.max.connections, by upper-case listener name (KIP-402)
+}
+
+// ConnectionLimits returns the effective connection limits.
+func (l Layers) ConnectionLimits() ConnectionLimits {
+	values := l.EffectiveBroker()
+	limits := ConnectionLimits{
+		Total: values.Int("max.connections"), PerIP: values.Int("max.connections.per.ip"), ByListener: map[string]int{},
+	}
+	limits.ByIP, _ = parseAddressLimits(values.String("max.connections.per.ip.overrides"))
+	listeners, _ := ParseListeners(values.String("listeners"))
+	for _, listener := range listeners {
+		for _, name := range []string{listener.Name, strings.ToLower(listener.Name)} {
+			text, _ := l.lookup(listenerPrefix + name + ".max.connections")
+			if n, err := strconv.Atoi(strings.TrimSpace(text)); err == nil && n >= 0 {
+				limits.ByListener[listener.Name] = n
+			}
+		}
+	}
+	return limits
+}
+
+// addressLimits rejects host names, because the addresses of a name can change while the limit is in force.
+var addressLimits = Check{"a list of IP address:count", func(v any) bool {
+	_, ok := parseAddressLimits(v.(string))
+	return ok
+}}
+
+func parseAddressLimits(text string) (map[string]int, bool) {
+	limits := map[string]int{}
+	for _, part := range SplitList(text) {
 		colon := strings.LastIndexByte(part, ':')
 		if colon < 0 {
-			return nil, bad
+			return nil, false
 		}
 		addr, err := netip.ParseAddr(strings.Trim(part[:colon], "[]"))
 		if err != nil {
-			return nil, bad
+			return nil, false
 		}
 		limit, err := strconv.ParseInt(part[colon+1:], 10, 32)
 		if err != nil || limit < 0 {
-			return nil, bad
+			return nil, false
 		}
-		overrides[addr.Unmap().String()] = int(limit)
+		limits[addr.Unmap().String()] = int(limit)
 	}
-	return overrides, nil
+	return limits, true
+}
+
+// CheckDynamicRules returns a *CrossError if the effective values of dynamic broker settings contradict each other.
+func (l Layers) CheckDynamicRules() error {
+	values := l.EffectiveBroker()
+	if limits := l.ConnectionLimits(); limits.PerIP == 0 && len(limits.ByIP) == 0 {
+		return &CrossError{"max.connections.per.ip", "0", "no client could connect; set max.connections.per.ip.overrides"}
+	}
+	const minLag, maxLag = "log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"
+	if values.Long(minLag) > values.Long(maxLag) {
+		return &CrossError{minLag, values.String(minLag), "must not be above " + maxLag}
+	}
+	return nil
 }

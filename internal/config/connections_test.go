@@ -16,8 +16,8 @@ func TestConnectionsPerIPOverrides(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := map[string]int{"127.0.0.1": 100, "::1": 5, "fe80::1": 0, "10.0.0.1": 7}
-	if got, err := b.ConnectionsPerIPOverrides(); err != nil || !maps.Equal(got, want) {
-		t.Errorf("got %v, %v, want %v", got, err, want)
+	if got := (Layers{Static: b}).ConnectionLimits().ByIP; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 	for _, wrong := range []string{"127.0.0.1", "example.com:5", "127.0.0.1:-1", "127.0.0.1:x"} {
 		var value *ValueError

@@ -68,9 +68,8 @@ type Def struct {
 	Doc     string
 	// Internal settings are known and parsed but not listed.
 	Internal bool
-	// Accepted marks a setting of Kafka's that Stele knows and describes, and that has no effect here: it means
-	// nothing to Stele, or the part that it is for is not there yet.
-	Accepted bool
+	// Support is zero for a setting that takes effect.
+	Support Support
 	// Alternates are other names of the same setting, tried in order when this one is not set.
 	Alternates []Alternate
 }
@@ -139,6 +138,22 @@ func oneOf(words ...string) Check {
 		return true
 	}}
 }
+
+const (
+	// maxThreads bounds settings that start one goroutine per unit.
+	maxThreads = 1024
+	// maxDefaultPartitions keeps a topic and its configs within the controller's limit of 10,000 records per request.
+	maxDefaultPartitions = 9900
+)
+
+var positiveOrUnset = Check{"-1 or [1,...]", func(v any) bool { n := v.(int64); return n == -1 || n >= 1 }}
+
+var loadFactor = Check{"[0.01,...,1]", func(v any) bool { f := v.(float64); return f >= 0.01 && f <= 1 }}
+
+// RackAwareReplicaSelector is the only supported value of replica.selector.class (KIP-392).
+const RackAwareReplicaSelector = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
+var replicaSelector = Check{"empty or " + RackAwareReplicaSelector, oneOf("", RackAwareReplicaSelector).ok}
 
 var notEmpty = Check{"not empty", func(v any) bool {
 	switch s := v.(type) {
@@ -309,7 +324,7 @@ func (t *table) validate(values map[string]string) error {
 }
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
-	transactionDefs, quotaDefs, tierDefs, quorumDefs, acceptedDefs)
+	transactionDefs, quotaDefs, tierDefs, quorumDefs, otherDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 

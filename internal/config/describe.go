@@ -90,11 +90,11 @@ func (l Layers) synonyms(names []string, sensitive bool) []Synonym {
 	return out
 }
 
-// usable says whether a stored text is a value. Who alters broker settings at a controller, which knows no
-// broker's, or brings a metadata log along may have stored anything: what is no value counts as not set.
+// usable reports whether a value from the metadata log applies. A log that Kafka wrote may hold invalid values, or
+// values of broker settings that are read-only in Stele; both count as not set.
 func (t *table) usable(name, text string) bool {
 	d := t.byName[name]
-	return d == nil || d.Validate(text) == nil
+	return d == nil || d.Validate(text) == nil && (t != brokerTable || d.Scope != ReadOnly)
 }
 
 // lookup finds the first explicit value of a broker setting.
@@ -234,9 +234,14 @@ func (l Layers) DescribeBroker() []Entry {
 	}
 	for name, isUnknown := range unknown {
 		if isUnknown {
-			synonyms := l.synonyms([]string{name}, true)
-			_, dynamic := l.Static.Given(name)
-			out = append(out, Entry{Name: name, Source: synonyms[0].Source, Synonyms: synonyms, ReadOnly: dynamic, Sensitive: true, Type: UnknownType})
+			_, static := l.Static.Given(name)
+			e := Entry{Name: name, ReadOnly: static, Sensitive: true, Type: UnknownType}
+			if d, prefixed := LookupBroker(name); prefixed {
+				e.ReadOnly, e.Sensitive, e.Type, e.Doc = d.Scope == ReadOnly, d.Sensitive(), d.Type, d.Doc
+			}
+			e.Synonyms = l.synonyms([]string{name}, e.Sensitive)
+			e.Source, e.Value = e.Synonyms[0].Source, e.Synonyms[0].Value
+			out = append(out, e)
 		}
 	}
 	slices.SortFunc(out, func(a, b Entry) int { return strings.Compare(a.Name, b.Name) })
@@ -248,7 +253,7 @@ func DescribeClusterBroker(cluster map[string]string) []Entry {
 	var out []Entry
 	for name, value := range cluster {
 		e := Entry{Name: name, Source: DynamicDefaultBroker, Sensitive: true, Type: UnknownType}
-		if d := brokerTable.byName[name]; d != nil {
+		if d, known := LookupBroker(name); known {
 			e.Sensitive, e.Type, e.Doc, e.ReadOnly = d.Sensitive(), d.Type, d.Doc, d.Scope == ReadOnly
 		}
 		s := Synonym{Name: name, Source: DynamicDefaultBroker}

@@ -51,6 +51,12 @@ var ours = map[string]bool{
 	"share.coordinator.state.topic.replication.factor": true, "share.coordinator.state.topic.min.isr": true,
 }
 
+// needRestart are the settings that are dynamic in Kafka and read-only in Stele.
+var needRestart = map[string]bool{
+	"listeners": true, "listener.security.protocol.map": true, "config.providers": true,
+	"num.recovery.threads.per.data.dir": true,
+}
+
 // Every setting that Kafka lists is known, with Kafka's type, default, sensitivity and way to change it;
 // what Kafka does not list is internal, or ours.
 func TestB105_every_kafka_setting_is_known(t *testing.T) {
@@ -77,6 +83,7 @@ func TestB105_every_kafka_setting_is_known(t *testing.T) {
 		for _, k := range kafkaConfigs(t, c.file) {
 			e, known := got[k.Name]
 			delete(got, k.Name)
+			k.ReadOnly = k.ReadOnly || needRestart[k.Name]
 			static := k.Source == StaticBroker
 			value := text(k.Value)
 			switch {

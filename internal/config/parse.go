@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf16"
@@ -173,6 +172,8 @@ type Sources struct {
 	FileName string
 	// DataDir is the default of log.dirs and of the metadata log.
 	DataDir string
+	// ReadFile reads the files that config providers refer to. If it is nil, such a reference is an error.
+	ReadFile func(name string) ([]byte, error)
 }
 
 // Warning is something in the sources that has no effect, or not the effect one may expect.
@@ -216,9 +217,6 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 		fileName = "configuration file"
 	}
 	props := ParseProperties(src.File)
-	if slices.ContainsFunc(props, func(p Property) bool { return p.Key == "log.dir" }) {
-		delete(b.given, "log.dirs")
-	}
 	seen := map[string]int{}
 	for _, p := range props {
 		if before, twice := seen[p.Key]; twice {
@@ -239,6 +237,12 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 			return nil, warnings, &SourceError{"--set", &SyntaxError{arg}}
 		}
 		b.given[strings.TrimSpace(name)] = given{value, "--set"}
+	}
+	if _, ok := b.given["log.dir"]; ok && b.given["log.dirs"].source == "--data-dir" {
+		delete(b.given, "log.dirs")
+	}
+	if err := b.expandReferences(src); err != nil {
+		return nil, warnings, err
 	}
 	unknown, err := b.validate()
 	warnings = append(warnings, unknown...)

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -37,16 +38,24 @@ func (b *Broker) validate() ([]Warning, error) {
 	slices.Sort(names)
 	for _, name := range names {
 		g := b.given[name]
-		d := brokerTable.byName[name]
-		if d == nil {
+		if strings.HasPrefix(name, providerPrefix) {
+			continue
+		}
+		d, known := LookupBroker(name)
+		if !known {
 			warnings = append(warnings, Warning{g.source, name, "not a known setting; kept, without effect"})
 			continue
 		}
 		if err := d.Validate(g.value); err != nil {
 			return warnings, &SourceError{g.source, err}
 		}
-		if d.Accepted {
-			warnings = append(warnings, Warning{g.source, name, "accepted for compatibility, without effect"})
+		switch d.Support.Level {
+		case Tuning, Inactive:
+			warnings = append(warnings, Warning{g.source, name, "ignored: " + d.Support.Reason})
+		case Unsupported:
+			if err := d.CheckChange(g.value); err != nil {
+				return warnings, &SourceError{g.source, err}
+			}
 		}
 	}
 	for _, d := range brokerTable.sorted {
@@ -118,11 +127,23 @@ func (b *Broker) crossCheck() error {
 			}
 		}
 	}
-	if _, err := b.ConnectionsPerIPOverrides(); err != nil {
-		return &SourceError{b.given["max.connections.per.ip.overrides"].source, err}
+	if conflict, ok := errors.AsType[*CrossError](Layers{Static: b}.CheckDynamicRules()); ok {
+		return fault(conflict.Name, conflict.Reason)
+	}
+	if !slices.Contains(b.List("group.coordinator.rebalance.protocols"), "classic") {
+		return fault("group.coordinator.rebalance.protocols", "must contain classic, which cannot be disabled")
+	}
+	if b.IsSet("broker.id") && b.Int("broker.id") != b.Int("node.id") {
+		return fault("broker.id", "must equal node.id; remove one of them")
+	}
+	if g, ok := b.given["zookeeper.connect"]; ok && !b.IsSet("process.roles") {
+		// With the default roles, each broker of a ZooKeeper cluster would form a cluster of its own.
+		return &SourceError{g.source, &CrossError{"zookeeper.connect", g.value,
+			"ZooKeeper is not supported; set process.roles and controller.quorum.voters instead"}}
 	}
 	for _, bound := range []struct{ low, high, reason string }{
 		{"group.min.session.timeout.ms", "group.max.session.timeout.ms", "must not be above group.max.session.timeout.ms"},
+		{"replica.fetch.wait.max.ms", "replica.lag.time.max.ms", "must not be above replica.lag.time.max.ms"},
 		{"broker.heartbeat.interval.ms", "broker.session.timeout.ms", "must not be above broker.session.timeout.ms"},
 		{"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms", "must not be above group.consumer.session.timeout.ms"},
 	} {

@@ -35,7 +35,7 @@ var topicDefs = []Def{
 		Doc: "Level used when compression.type is zstd."},
 	{Name: "delete.retention.ms", Type: Long, Default: new("86400000"), Check: atLeast(0), Alternates: synonym("log.cleaner.delete.retention.ms"),
 		Doc: "How long a compacted topic keeps the tombstone of a deleted key."},
-	{Name: "errors.deadletterqueue.group.enable", Type: Boolean, Default: new("false"),
+	{Name: "errors.deadletterqueue.group.enable", Type: Boolean, Default: new("false"), Support: needsShare,
 		Doc: "Permit share groups to write records they gave up to this topic."},
 	{Name: "file.delete.delay.ms", Type: Long, Default: new("60000"), Check: atLeast(0), Alternates: synonym("log.segment.delete.delay.ms"),
 		Doc: "Time between taking a file out of the log and removing it from the disk."},
@@ -47,17 +47,17 @@ var topicDefs = []Def{
 		Doc: "Replicas whose follower side is throttled, as partition:broker pairs, or * for all."},
 	{Name: "index.interval.bytes", Type: Int, Default: new("4096"), Check: atLeast(0), Alternates: synonym("log.index.interval.bytes"),
 		Doc: "Bytes of log between two entries of the offset index."},
-	{Name: "internal.segment.bytes", Type: Int, Default: null, Check: Check{}, Internal: true,
+	{Name: "internal.segment.bytes", Type: Int, Default: null, Check: atLeast(1), Internal: true,
 		Doc: "Overrides segment.bytes without its lower limit; for tests."},
 	{Name: "leader.replication.throttled.replicas", Type: List, Default: new(""), Check: replicaList,
 		Doc: "Replicas whose leader side is throttled, as partition:broker pairs, or * for all."},
-	{Name: "local.retention.bytes", Type: Long, Default: new("-2"), Check: atLeast(-2), Alternates: synonym("log.local.retention.bytes"),
+	{Name: "local.retention.bytes", Type: Long, Default: new("-2"), Check: atLeast(-2), Alternates: synonym("log.local.retention.bytes"), Support: needsTiering,
 		Doc: "Bytes of a tiered partition kept on local disk; -2 takes retention.bytes."},
-	{Name: "local.retention.ms", Type: Long, Default: new("-2"), Check: atLeast(-2), Alternates: synonym("log.local.retention.ms"),
+	{Name: "local.retention.ms", Type: Long, Default: new("-2"), Check: atLeast(-2), Alternates: synonym("log.local.retention.ms"), Support: needsTiering,
 		Doc: "How long a tiered partition keeps segments on local disk; -2 takes retention.ms."},
 	{Name: "max.compaction.lag.ms", Type: Long, Default: new(maxLong), Check: atLeast(1), Alternates: synonym("log.cleaner.max.compaction.lag.ms"),
 		Doc: "Longest time a record of a compacted topic stays out of reach of the cleaner."},
-	{Name: "max.decompressed.message.bytes", Type: Int, Default: new("2147483639"), Check: atLeast(0), Alternates: synonym("max.decompressed.message.bytes"),
+	{Name: "max.decompressed.message.bytes", Type: Int, Default: new("2147483639"), Check: atLeast(1), Alternates: synonym("max.decompressed.message.bytes"),
 		Doc: "Largest record batch accepted, before compression."},
 	{Name: "max.message.bytes", Type: Int, Default: new("1048588"), Check: atLeast(0), Alternates: synonym("message.max.bytes"),
 		Doc: "Largest record batch accepted, after compression."},
@@ -75,15 +75,15 @@ var topicDefs = []Def{
 		Doc: "In-sync replicas that must hold a record before an acks=all producer is answered."},
 	{Name: "preallocate", Type: Boolean, Default: new("false"), Alternates: synonym("log.preallocate"),
 		Doc: "Reserve the whole segment file when it is created."},
-	{Name: "remote.copy.lag.bytes", Type: Long, Default: new("-1"), Check: atLeast(-1), Alternates: synonym("log.remote.copy.lag.bytes"),
+	{Name: "remote.copy.lag.bytes", Type: Long, Default: new("-1"), Check: atLeast(-1), Alternates: synonym("log.remote.copy.lag.bytes"), Support: needsTiering,
 		Doc: "Bytes a segment of a tiered topic must lie back before it is copied; -1 looks at size not at all."},
-	{Name: "remote.copy.lag.ms", Type: Long, Default: new("0"), Check: atLeast(-1), Alternates: synonym("log.remote.copy.lag.ms"),
+	{Name: "remote.copy.lag.ms", Type: Long, Default: new("0"), Check: atLeast(-1), Alternates: synonym("log.remote.copy.lag.ms"), Support: needsTiering,
 		Doc: "Age a segment of a tiered topic must have before it is copied; -1 looks at age not at all."},
-	{Name: "remote.log.copy.disable", Type: Boolean, Default: new("false"),
+	{Name: "remote.log.copy.disable", Type: Boolean, Default: new("false"), Support: needsTiering,
 		Doc: "Stop copying segments of a tiered topic to remote storage; what is there stays readable."},
-	{Name: "remote.log.delete.on.disable", Type: Boolean, Default: new("false"),
+	{Name: "remote.log.delete.on.disable", Type: Boolean, Default: new("false"), Support: needsTiering,
 		Doc: "Permit remote.storage.enable to be switched off, which deletes the remote data."},
-	{Name: "remote.storage.enable", Type: Boolean, Default: new("false"),
+	{Name: "remote.storage.enable", Type: Boolean, Default: new("false"), Support: unsupported("tiered storage is not supported"),
 		Doc: "Keep older segments of the topic in remote storage."},
 	{Name: "retention.bytes", Type: Long, Default: new("-1"), Alternates: synonym("log.retention.bytes"),
 		Doc: "Bytes a partition may hold before old segments are deleted; -1 sets no limit."},
@@ -120,14 +120,11 @@ func ValidateTopic(overrides map[string]string) error {
 		return ""
 	}
 	num := func(name string) int64 {
-		n, _ := strconv.ParseInt(get(name), 10, 64)
+		n, _ := strconv.ParseInt(strings.TrimSpace(get(name)), 10, 64)
 		return n
 	}
 	if num("min.compaction.lag.ms") > num("max.compaction.lag.ms") {
 		return &CrossError{"min.compaction.lag.ms", get("min.compaction.lag.ms"), "must not be above max.compaction.lag.ms (" + get("max.compaction.lag.ms") + ")"}
-	}
-	if remote, err := strconv.ParseBool(strings.ToLower(strings.TrimSpace(get("remote.storage.enable")))); err == nil && remote {
-		return &CrossError{"remote.storage.enable", get("remote.storage.enable"), "older segments cannot be kept in remote storage here"}
 	}
 	return nil
 }

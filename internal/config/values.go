@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // Values reads one set of settings by name with their types: explicit values first, alternates next, then
@@ -156,7 +158,7 @@ func (v Values) List(name string) []string {
 
 // Duration returns the value of a setting whose name ends in its unit (.ms, .seconds, .minutes, .hours, .days).
 // Negative values, which stand for "no limit" and the like, come back as a negative Duration; values
-// beyond what a Duration holds (some 292 years) come back as the longest one.
+// beyond saturate.MaxDuration are clamped.
 func (v Values) Duration(name string) time.Duration {
 	unit := time.Millisecond
 	for suffix, u := range map[string]time.Duration{".seconds": time.Second, ".minutes": time.Minute, ".hours": time.Hour, ".days": 24 * time.Hour} {
@@ -164,10 +166,14 @@ func (v Values) Duration(name string) time.Duration {
 			unit = u
 		}
 	}
-	const longest = time.Duration(1<<63 - 1)
-	n := v.Long(name)
-	if n > int64(longest/unit) {
-		return longest
+	return saturate.Duration(v.Long(name), unit)
+}
+
+// SocketBuffer returns the size in bytes of a socket buffer setting, or 0 if the kernel should size the buffer. Kafka's
+// example files spell out the defaults, and a fixed buffer that small would disable autotuning and limit throughput.
+func (v Values) SocketBuffer(name string) int {
+	if v.def(name).isDefault(v.String(name)) {
+		return 0
 	}
-	return time.Duration(n) * unit
+	return max(v.Int(name), 0)
 }

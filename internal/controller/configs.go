@@ -311,8 +311,31 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 			}
 		}
 	}
+	if err == nil {
+		err = checkSupported(resource.Type, o.img.Config(resource), after)
+	}
 	if err != nil {
 		return faultf(ErrInvalidConfig, "%v", err)
+	}
+	return nil
+}
+
+// checkSupported rejects new values of topic and group settings that would have no effect.
+func checkSupported(resource int8, before, after map[string]string) error {
+	for _, name := range slices.Sorted(maps.Keys(after)) {
+		var def *config.Def
+		switch resource {
+		case metadata.ResourceTopic:
+			def, _ = config.TopicDef(name)
+		case metadata.ResourceGroup:
+			def, _ = config.GroupDef(name)
+		}
+		if old, had := before[name]; def == nil || had && old == after[name] {
+			continue
+		}
+		if err := def.CheckChange(after[name]); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -15,8 +15,18 @@ const (
 	featureUnsafeDowngrade int8 = 3
 )
 
-// UpdateFeatures finalizes features at other levels, all or none. On failure Err speaks of the first
-// feature that cannot be changed. kraft.version is the quorum's: it stays as it is.
+// UpdateFeaturesReply is the outcome of a successful UpdateFeatures.
+type UpdateFeaturesReply struct {
+	// Skipped lists the features of a release upgrade that Stele does not implement. They stay at level 0.
+	Skipped []string
+}
+
+// UpdateFeatures atomically changes the finalized levels of features (KIP-584). On failure, Err describes the first
+// feature that cannot be changed.
+//
+// kafka-features.sh --release-version sends metadata.version together with every other feature of that release. Such a
+// request skips the features that Stele does not implement, as formatting a new cluster at that release does. A
+// request for one of those features alone is rejected.
 func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Result {
 	o := c.begin(at)
 	var recs []metadata.Record
@@ -28,7 +38,15 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 			updates = append(updates, u)
 		}
 	}
+	var reply UpdateFeaturesReply
+	_, wholeRelease := proposed[metadata.FeatureMetadataVersion]
 	for _, u := range updates {
+		if wholeRelease && metadata.IsAbsentFeature(u.Feature) && o.img.Feature(u.Feature) == 0 {
+			if u.MaxVersionLevel > 0 {
+				reply.Skipped = append(reply.Skipped, u.Feature)
+			}
+			continue
+		}
 		kind := u.UpgradeType
 		if req.Version == 0 {
 			kind = featureUpgrade
@@ -39,7 +57,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 		if err := o.checkFeatureUpdate(u.Feature, u.MaxVersionLevel, kind, proposed); err != nil {
 			return failed(err)
 		}
-		if u.Feature == metadata.FeatureKRaftVersion {
+		if u.Feature == metadata.FeatureKRaftVersion && u.MaxVersionLevel == o.c.opt.KRaftVersion {
 			continue
 		}
 		recs = append(recs, &metadata.FeatureLevelRecord{Name: u.Feature, FeatureLevel: u.MaxVersionLevel})
@@ -53,7 +71,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, nil)
+	return o.result(true, reply)
 }
 
 // checkFeatureUpdate judges one update. What a feature depends on is looked for in the state as all the updates of
@@ -92,7 +110,7 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 	}
 	current := o.img.Feature(name)
 	if name == metadata.FeatureKRaftVersion {
-		current = o.c.opt.KRaftVersion
+		current = max(current, o.c.opt.KRaftVersion)
 	}
 	version := o.img.MetadataVersion()
 	if wanted, ok := proposed[metadata.FeatureMetadataVersion]; ok {
@@ -103,8 +121,8 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 		return fail("Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade.")
 	case level > current && kind != featureUpgrade:
 		return fail("Can't downgrade to a newer version.")
-	case name == metadata.FeatureKRaftVersion && level != current:
-		return fail("A quorum of Stele keeps the level that it began with.")
+	case name == metadata.FeatureKRaftVersion && level < current:
+		return fail("This feature cannot be downgraded.")
 	case name == metadata.FeatureMetadataVersion && level < current && metadata.DowngradeLosesMetadata(metadata.Level(current), metadata.Level(level)):
 		if kind == featureUnsafeDowngrade {
 			return failWhole("Unsupported metadata.version downgrade from %d to %d. Unsafe metadata downgrade is not supported in this version.", current, level)

@@ -124,8 +124,27 @@ func TestM017_transaction_version_down(t *testing.T) {
 	}
 }
 
-// kraft.version is the quorum's: its present level is accepted and writes nothing, any other is refused.
-func TestKRaftVersionStays(t *testing.T) {
+// kafka-features.sh upgrade --release-version 4.4 names every feature of that release.
+func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	share, kraft := featureUpdate{metadata.FeatureShare, 2, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
+	r := k.updateFeatures(2, featureUpdate{metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1}, kraft, share)
+	if r.Err != nil {
+		t.Fatal(r.Err)
+	}
+	img, skipped := k.c.Image(), r.Reply.(UpdateFeaturesReply).Skipped
+	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureShare) != 0 || len(skipped) != 1 {
+		t.Errorf("records %s, skipped %v; want kraft.version raised and share.version skipped", kinds(r.Records), skipped)
+	}
+	for _, u := range []featureUpdate{share, {metadata.FeatureKRaftVersion, 0, 2}} {
+		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
+			t.Errorf("%v: got %v, want a rejection", u, r.Err)
+		}
+	}
+}
+
+func TestKRaftVersionAcceptsItsLevelAndRejectsInvalidUpdates(t *testing.T) {
 	t.Parallel()
 	k := everyFeature(newCluster(t))
 	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 0, 1}, {metadata.FeatureKRaftVersion, 0, 2}} {
@@ -133,7 +152,7 @@ func TestKRaftVersionStays(t *testing.T) {
 			t.Errorf("%v: %v, %s", u, r.Err, kinds(r.Records))
 		}
 	}
-	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 1, 1}, {metadata.FeatureKRaftVersion, 1, 2}, {metadata.FeatureKRaftVersion, 2, 1}} {
+	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 1, 2}, {metadata.FeatureKRaftVersion, 2, 1}} {
 		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
 			t.Errorf("%v: %v", u, r.Err)
 		}

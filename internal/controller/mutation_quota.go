@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // Client is who asks for partitions to be made or removed: that costs from the client's controller mutation quota
@@ -73,7 +74,7 @@ func (c *Controller) bucket(now time.Time, client *Client) (b *bucket, rate floa
 
 // forgetBuckets lets go of those that have not been used for long enough to be full again, or nearly so.
 func (c *Controller) forgetBuckets(now time.Time) {
-	window := time.Duration(c.opt.Static.Int("controller.quota.window.num")) * c.opt.Static.Duration("controller.quota.window.size.seconds")
+	window := saturate.Duration(c.opt.Static.Long("controller.quota.window.num"), c.opt.Static.Duration("controller.quota.window.size.seconds"))
 	for name, b := range c.buckets {
 		if b.tokens >= 0 && now.Sub(b.filled) > window {
 			delete(c.buckets, name)
@@ -91,7 +92,7 @@ func (o *op) charge(partitions int) *Error {
 	if !limited {
 		return nil
 	}
-	wait := func() time.Duration { return time.Duration(-b.tokens / rate * float64(time.Second)) }
+	wait := func() time.Duration { return saturate.Seconds(-b.tokens / rate) }
 	if o.client.Strict && b.tokens < 0 {
 		o.throttle = max(o.throttle, wait())
 		return &Error{Err: ErrThrottlingQuotaExceeded}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // Principals stand in tokens as Kafka writes them: "User:alice".
@@ -131,8 +132,7 @@ func (c *Controller) ExpireDelegationToken(at At, req *kmsg.ExpireDelegationToke
 		ended.ExpirationTimestamp = at.Now.UnixMilli()
 		return o.result(true, TokenReply{Token: ended})
 	}
-	left := min(req.ExpiryPeriodMillis, token.MaxTimestamp-at.Now.UnixMilli()) // a longer time than any duration holds ends there too
-	return o.reissue(token, at.Now.Add(time.Duration(left)*time.Millisecond))
+	return o.reissue(token, at.Now.Add(saturate.Millis(req.ExpiryPeriodMillis)))
 }
 
 // expireTokens removes tokens whose time is over. more says that it was cut short.

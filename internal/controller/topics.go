@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -120,7 +121,7 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 			return nil, nil, faultf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
 		}
 	}
-	if err := config.ValidateTopic(overrides); err != nil {
+	if err := cmp.Or(config.ValidateTopic(overrides), checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
 		return nil, nil, faultf(ErrInvalidConfig, "%v", err)
 	}
 	return overrides, recs, nil

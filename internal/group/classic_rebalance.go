@@ -18,7 +18,7 @@ func (s *Shard) prepareRebalance(now time.Time, g *classicGroup, fx *Effects) {
 	g.enter(now, PreparingRebalance)
 	switch {
 	case g.initial:
-		g.delay = s.config.InitialRebalanceDelay
+		g.delay = max(s.config.InitialRebalanceDelay, 0)
 		g.remaining = max(g.rebalanceTimeout()-g.delay, 0)
 		s.soft.timers.set(&g.joinTimer, now.Add(g.delay))
 	case g.allJoined():
@@ -51,7 +51,7 @@ func (s *Shard) joinPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 	if g.initial && g.added && g.remaining > 0 {
 		waited := g.delay
 		g.added = false
-		g.delay = min(s.config.InitialRebalanceDelay, g.remaining)
+		g.delay = min(max(s.config.InitialRebalanceDelay, 0), g.remaining)
 		g.remaining = max(g.remaining-waited, 0)
 		s.soft.timers.set(&g.joinTimer, now.Add(g.delay))
 		return

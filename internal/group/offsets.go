@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // A committer is who a commit says it comes from.
@@ -33,7 +34,7 @@ func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, req *kmsg.OffsetCommitRe
 	}
 	expires := int64(-1)
 	if req.RetentionTimeMillis >= 0 && req.Version >= 2 && req.Version <= 4 {
-		expires = now.UnixMilli() + req.RetentionTimeMillis
+		expires = saturate.Add(now.UnixMilli(), req.RetentionTimeMillis)
 	}
 	fx.ReplyAfterCommit(to, s.store(now, &fx, c, expires, req.Topics))
 	return fx
@@ -75,7 +76,7 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 		for k, p := range t.Partitions {
 			metadata := deref(p.Metadata)
 			err := groupErr
-			if err == nil && utf16Len(metadata) > s.config.OffsetMetadataMaxBytes {
+			if err == nil && utf16Len(metadata) > max(s.config.OffsetMetadataMaxBytes, 0) {
 				err = ErrOffsetMetadataTooLarge
 			}
 			value := &OffsetCommitValue{

@@ -59,18 +59,17 @@ type Config struct {
 	NewUUID func() string
 }
 
+// withDefaults replaces zero fields. It keeps negative ones, which stand for zero, so that it is idempotent.
 func (c Config) withDefaults() Config {
 	orDuration := func(d *time.Duration, def time.Duration) {
 		if *d == 0 {
 			*d = def
 		}
-		*d = max(*d, 0)
 	}
 	orInt := func(i *int, def int) {
 		if *i == 0 {
 			*i = def
 		}
-		*i = max(*i, 0)
 	}
 	orDuration(&c.MinSessionTimeout, 6*time.Second)
 	orDuration(&c.MaxSessionTimeout, 30*time.Minute)
@@ -301,7 +300,7 @@ func (c Config) ValidateJoin(req *kmsg.JoinGroupRequest) error {
 		return ErrInvalidGroupID
 	}
 	session := millis(req.SessionTimeoutMillis)
-	if session < c.MinSessionTimeout || session > c.MaxSessionTimeout {
+	if session < max(c.MinSessionTimeout, 0) || session > c.MaxSessionTimeout {
 		return ErrInvalidSessionTimeout
 	}
 	return nil

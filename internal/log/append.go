@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -437,7 +438,7 @@ func (l *Log) mustRoll(b *batchInfo, size int64, notEmpty bool) bool {
 func (l *Log) tooOld(b *batchInfo, c *Config) bool {
 	limit := c.segmentMs() - l.activeMeta.jitterMs
 	if first := l.activeMeta.firstTimestamp; first > 0 {
-		return b.maxTimestamp-first > limit
+		return saturate.Add(b.maxTimestamp, -first) > limit
 	}
 	return l.active.size > 0 && l.now().UnixMilli()-l.activeMeta.created.UnixMilli() > limit
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -545,7 +546,7 @@ func (l *Log) renameCleaned(segs []*segment, from, to string) error {
 // retireReplaced renames the files of segments that others have taken the place of. The producer snapshot of the first
 // stays: it still begins a segment.
 func (l *Log) retireReplaced(old []*segment) error {
-	due := l.now().Add(time.Duration(min(l.config.Load().FileDeleteDelayMs, int64(time.Hour.Milliseconds()*24*365))) * time.Millisecond)
+	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for i, s := range old {
 		s.hold()
 		names := cleanedFiles(s.base)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // transactions follows the transactions of a part of the log, from first to last batch, by what is known of the
@@ -133,7 +134,7 @@ func (f *filter) of(b record.Batch) (out record.Batch, entry txnEntry, indexed b
 		case set:
 			return b, entry, false, nil
 		}
-		out, err := f.rebuild(b, nil, new(f.nowMs+f.retentionMs))
+		out, err := f.rebuild(b, nil, new(f.nowMs+saturate.Millis(f.retentionMs).Milliseconds()))
 		return out, entry, false, err
 	}
 	if f.txns.data(b) {
@@ -152,7 +153,7 @@ func (f *filter) of(b record.Batch) (out record.Batch, entry txnEntry, indexed b
 	horizon, set := b.DeleteHorizon()
 	switch {
 	case tombstones && !set && b.LastOffset() <= f.keys.latest: // the horizon is set once, for all in the batch
-		out, err = f.rebuild(b, f.keep, new(f.nowMs+f.retentionMs))
+		out, err = f.rebuild(b, f.keep, new(f.nowMs+saturate.Millis(f.retentionMs).Milliseconds()))
 	case kept == int(b.Count()):
 		out = b
 	case set:

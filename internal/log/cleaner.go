@@ -72,11 +72,15 @@ func sleepFor(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// SetOptions changes how the cleaner runs: the throttle at once, the rest from the next pass on.
+// SetOptions restarts the cleaner threads if the options differ, so that a long backoff or throttle delay under the
+// old options does not outlast them. A pass in progress is aborted and repeated.
 func (c *Cleaner) SetOptions(o CleanerOptions) {
 	c.mu.Lock()
-	c.o = o
-	c.mu.Unlock()
+	defer c.mu.Unlock()
+	if c.o == o {
+		return
+	}
+	c.o, c.allowance = o, time.Time{}
 	select {
 	case c.changed <- struct{}{}:
 	default:
@@ -91,25 +95,18 @@ func (c *Cleaner) options() CleanerOptions {
 
 // Run cleans until ctx is done, and returns when nothing is under way any more.
 func (c *Cleaner) Run(ctx context.Context) {
-	var running sync.WaitGroup
-	defer running.Wait()
-	for threads := []context.CancelFunc{}; ; {
-		for len(threads) < c.options().Threads {
-			own, stop := context.WithCancel(ctx)
-			threads = append(threads, stop)
-			running.Go(func() { c.thread(own) })
-		}
-		for n := max(c.options().Threads, 0); len(threads) > n; threads = threads[:len(threads)-1] {
-			threads[len(threads)-1]()
+	for ctx.Err() == nil {
+		var threads sync.WaitGroup
+		current, stop := context.WithCancel(ctx)
+		for range c.options().Threads {
+			threads.Go(func() { c.thread(current) })
 		}
 		select {
 		case <-c.changed:
 		case <-ctx.Done():
-			for _, stop := range threads {
-				stop()
-			}
-			return
 		}
+		stop()
+		threads.Wait()
 	}
 }
 

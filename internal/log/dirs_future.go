@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -218,7 +219,7 @@ func (d *Dirs) Promote(tp TopicPartition, install func(*Log)) error {
 	from.count.Add(-1)
 	install(l)
 	old.letGo()
-	d.deleteLater(from, away, time.Duration(min(l.Config().FileDeleteDelayMs, int64(365*24*time.Hour/time.Millisecond)))*time.Millisecond)
+	d.deleteLater(from, away, saturate.Millis(l.Config().FileDeleteDelayMs))
 	if err := d.unmark(l.Dir()); err != nil {
 		d.o.Logger.Warn("a copy's mark was not removed, the next move or start tries again", "dir", l.Dir(), "cause", err)
 	}

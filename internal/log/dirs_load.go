@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 const (
@@ -265,7 +267,7 @@ func (d *Dirs) Delete(tp TopicPartition) error {
 	}
 	ld := d.dirOf(l)
 	ld.count.Add(-1)
-	delay := time.Duration(min(l.Config().FileDeleteDelayMs, int64(365*24*time.Hour/time.Millisecond))) * time.Millisecond
+	delay := saturate.Millis(l.Config().FileDeleteDelayMs)
 	to := filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 	if err := l.renameAway(to); err != nil {
 		if ld.failure() == nil {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"syscall"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // RoomLevel is how far up the ladder towards a full disk a log directory stands.
@@ -162,7 +164,7 @@ func (l *ladder) timeLeft() (left time.Duration, ok bool) {
 	if seconds > forecastReach*l.newest.at.Sub(l.past[0].at).Seconds() {
 		return 0, false
 	}
-	return time.Duration(seconds * float64(time.Second)), true
+	return saturate.Seconds(seconds), true
 }
 
 // rate is how many bytes per second producers get with so many bytes free; ok is false when they get what they want.
@@ -200,7 +202,7 @@ func (p *pacer) took(n int64, perSecond float64, now time.Time) time.Duration {
 		p.at = now
 	}
 	p.owed = min(p.owed+float64(n), perSecond*(1+longestThrottle.Seconds()))
-	return time.Duration(max(0, p.owed/perSecond-1) * float64(time.Second))
+	return saturate.Seconds(max(0, p.owed/perSecond-1))
 }
 
 // NoRoomError says that a client's write was refused because the free space of its log directory is down to the

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 const deletedSuffix = ".deleted"
@@ -176,7 +178,7 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
 	if newestFirst {
 		slices.Reverse(order)
 	}
-	due := l.now().Add(time.Duration(min(l.config.Load().FileDeleteDelayMs, int64(time.Hour.Milliseconds()*24*365))) * time.Millisecond)
+	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for _, s := range order {
 		s.hold()
 		for _, name := range [...]string{logName(s.base), indexName(s.base), timeName(s.base), txnName(s.base), snapshotName(s.base)} {

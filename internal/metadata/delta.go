@@ -148,9 +148,6 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 	case *ConfigRecord:
 		d.replayConfig(r)
 	case *FeatureLevelRecord:
-		if r.Name == FeatureKRaftVersion {
-			return nil
-		}
 		if r.Name == FeatureMetadataVersion && !Level(r.FeatureLevel).Supported() {
 			return fail("level %d of %s is not supported, only %d to %d", r.FeatureLevel, r.Name, LevelMin, LevelLatest)
 		}

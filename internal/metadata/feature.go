@@ -120,8 +120,8 @@ type Feature struct {
 }
 
 // SupportedFeatures is the one table of what this release announces, by name. Raising a row announces the
-// feature; one with Max 0 is left out everywhere. kraft.version is the quorum's: it is announced, and
-// never set by a FeatureLevel record.
+// feature; one with Max 0 is left out everywhere. Stele's voters can change at either level of kraft.version, so
+// an upgrade of that feature is stored as a FeatureLevel record, which Kafka's nodes skip.
 func SupportedFeatures() []Feature {
 	return slices.DeleteFunc(slices.Clone(features), func(f Feature) bool { return f.Max == 0 })
 }
@@ -144,6 +144,11 @@ func SupportedFeature(name string) (Feature, bool) {
 		}
 	}
 	return Feature{Name: name}, false
+}
+
+// IsAbsentFeature reports whether name is a Kafka feature of which this release supports no level above 0.
+func IsAbsentFeature(name string) bool {
+	return slices.ContainsFunc(features, func(f Feature) bool { return f.Name == name && f.Max == 0 })
 }
 
 // UnsupportedFeatureError is a finalized feature at a level that this release does not serve.

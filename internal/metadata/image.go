@@ -77,7 +77,7 @@ func (i *Image) Feature(name string) int16 {
 	return n
 }
 
-// Features are the finalized features, metadata.version among them; kraft.version never is.
+// Features are the finalized features, metadata.version among them.
 func (i *Image) Features() Map[string, int16] { return i.features }
 
 // ELREnabled says whether eligible leader replicas are kept.

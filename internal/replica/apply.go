@@ -99,6 +99,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	if !everything {
 		topics, reconfigure = reconfigured(delta)
 	}
+	if reconfigure && m.o.Fetchers != nil {
+		m.fetchers.resize(m.o.Fetchers(img))
+	}
 	if reconfigure {
 		// An ISR that shrank after min.insync.replicas rose must not move a high watermark under the old minimum: those
 		// who left it are eligible leaders.

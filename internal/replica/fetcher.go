@@ -28,10 +28,11 @@ type fetchers struct {
 	ctx     context.Context
 	cancel  context.CancelFunc
 
-	mu    sync.Mutex
-	all   map[fetcherKey]*fetcher
-	of    map[*Partition]*fetcher
-	ended bool
+	mu        sync.Mutex
+	all       map[fetcherKey]*fetcher
+	of        map[*Partition]*fetcher
+	ended     bool
+	perLeader int // num.replica.fetchers; accessed only under Manager.applying
 }
 
 type fetcherKey struct {
@@ -40,7 +41,7 @@ type fetcherKey struct {
 }
 
 func newFetchers(m *Manager) *fetchers {
-	f := &fetchers{m: m, all: map[fetcherKey]*fetcher{}, of: map[*Partition]*fetcher{}}
+	f := &fetchers{m: m, perLeader: 1, all: map[fetcherKey]*fetcher{}, of: map[*Partition]*fetcher{}}
 	f.ctx, f.cancel = context.WithCancel(context.Background())
 	return f
 }
@@ -50,13 +51,35 @@ func newFetchers(m *Manager) *fetchers {
 func (f *fetchers) follow(p *Partition, role *Role) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.followLocked(p, role)
+}
+
+// resize redistributes the partitions over perLeader fetchers per leader. The caller holds Manager.applying. The old
+// fetchers exit before the new ones start: the leader epoch does not change, so it could not fence a late response.
+func (f *fetchers) resize(perLeader int) {
+	if perLeader == f.perLeader {
+		return
+	}
+	f.cancel()
+	f.running.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	followed := f.of
+	f.perLeader, f.all, f.of = perLeader, map[fetcherKey]*fetcher{}, map[*Partition]*fetcher{}
+	f.ctx, f.cancel = context.WithCancel(context.Background())
+	for p := range followed {
+		f.followLocked(p, p.role.Load())
+	}
+}
+
+func (f *fetchers) followLocked(p *Partition, role *Role) {
 	if !mutantTwoFetchers {
 		f.forgetLocked(p)
 	}
 	if f.ended || role.Leader < 0 || f.m.o.Leader == nil {
 		return
 	}
-	key := fetcherKey{role.Leader, fetcherIndex(p, f.m.o.Fetchers)}
+	key := fetcherKey{role.Leader, fetcherIndex(p, f.perLeader)}
 	if mutantTwoFetchers {
 		key.index = uint32(role.LeaderEpoch)
 	}

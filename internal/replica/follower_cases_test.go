@@ -517,7 +517,7 @@ func TestSeveralFetchersOfOneLeader(t *testing.T) {
 		p := newPair(t)
 		connections := make(chan struct{}, 100)
 		p.f.reopen(nil, func(o *Options) {
-			o.BrokerID, o.Fetchers = 2, 3
+			o.BrokerID, o.Fetchers = 2, func(*metadata.Image) int { return 3 }
 			o.Leader = func(int32) Leader { connections <- struct{}{}; return p.line }
 		})
 		for i := range 12 {

@@ -55,8 +55,8 @@ type Options struct {
 	// Follow hears what followers make of their leaders' answers, on the goroutine of the fetcher, which may hold locks of
 	// the partition; nil: nobody.
 	Follow func(FollowEvent)
-	// Fetchers is how many goroutines copy from each leader (num.replica.fetchers, 1).
-	Fetchers int
+	// Fetchers returns the number of fetchers per leader (num.replica.fetchers, at least 1). If nil, there is one.
+	Fetchers func(img *metadata.Image) int
 	// FetchBackoff is the longest pause of a follower after an error that passes by itself (replica.fetch.backoff.ms, 1 s).
 	FetchBackoff time.Duration
 	// RackAware sends consumers to a replica in their rack (replica.selector.class).
@@ -144,7 +144,6 @@ func (o Options) complete() Options {
 	set(&o.TxnMaxTimeout, 15*time.Minute)
 	set(&o.FetchBackoff, FetchBackoff)
 	o.FetchBackoff = max(o.FetchBackoff, firstBackoff)
-	o.Fetchers = max(o.Fetchers, 1)
 	if o.MoveThreads <= 0 {
 		o.MoveThreads = max(1, len(o.Dirs.Online())+len(o.Dirs.Offline()))
 	}

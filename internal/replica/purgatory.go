@@ -83,7 +83,15 @@ func (l *watchList) empty() bool { return l.count.Load() == 0 }
 
 // passed wakes those whose bound lies above what they wait for.
 func (l *watchList) passed(pos Positions) {
-	l.wake(func(w *watch) bool { return w.kind == boundAny || w.kind.of(pos) > w.offset })
+	l.wake(func(w *watch) bool {
+		due := w.kind == boundAny || w.kind.of(pos) > w.offset
+		if due && w.kind == boundEnd {
+			// Each read of a follower's fetch calls passed. Without this, a fetch that has some records but fewer than
+			// replica.fetch.min.bytes would wake itself in a busy loop.
+			w.offset = pos.End
+		}
+		return due
+	})
 }
 
 // all wakes everyone: role, truncation, deletion.

@@ -4,6 +4,8 @@ import (
 	"math"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/saturate"
 )
 
 // Rates bound replication, in bytes per second; math.MaxInt64: not bounded.
@@ -101,7 +103,7 @@ func (r *byteRate) pause(now time.Time) time.Duration {
 	case r.rate <= 0:
 		return maxPause
 	}
-	return min(maxPause, time.Duration((1-r.credit)/r.rate*float64(time.Second))+time.Millisecond)
+	return min(maxPause, saturate.Seconds((1-r.credit)/r.rate)+time.Millisecond)
 }
 
 // setRates takes over the configured rates.

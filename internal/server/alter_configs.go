@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,20 @@ type configOp struct {
 	value *string
 }
 
+func incrementalOps(configs []kmsg.IncrementalAlterConfigsRequestResourceConfig) (ops []configOp) {
+	for _, c := range configs {
+		ops = append(ops, configOp{c.Name, c.Op, c.Value})
+	}
+	return ops
+}
+
+func replacingOps(configs []kmsg.AlterConfigsRequestResourceConfig) (ops []configOp) {
+	for _, c := range configs {
+		ops = append(ops, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+	}
+	return ops
+}
+
 // screened is what a broker finds wrong with each resource of an alteration before
 // the controller sees it, or errAltered where it has made the change itself; nil for those that are the controller's
 // to judge.
@@ -45,9 +60,7 @@ func (a *brokerAPI) incrementalAlterConfigs(r *Request) Response {
 	ops := make([][]configOp, len(req.Resources))
 	for i, resource := range req.Resources {
 		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
-		for _, c := range resource.Configs {
-			ops[i] = append(ops[i], configOp{c.Name, c.Op, c.Value})
-		}
+		ops[i] = incrementalOps(resource.Configs)
 	}
 	found := a.screen(r, resources, ops, req.ValidateOnly)
 	if !found.anyRefused() {
@@ -74,9 +87,7 @@ func (a *brokerAPI) alterConfigs(r *Request) Response {
 	ops := make([][]configOp, len(req.Resources))
 	for i, resource := range req.Resources {
 		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
-		for _, c := range resource.Configs {
-			ops[i] = append(ops[i], configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
-		}
+		ops[i] = replacingOps(resource.Configs)
 	}
 	found := a.screen(r, resources, ops, req.ValidateOnly)
 	if !found.anyRefused() {
@@ -196,7 +207,7 @@ func (a *brokerAPI) screenOne(r *Request, resource configResource, ops []configO
 				return err
 			}
 		}
-		return a.screenBrokerConfig(resource.name, ops)
+		return configView{a.image(), a.Config, nodeLoggers{id: a.ID}}.checkBrokerChange(resource.name, ops, r.Key)
 	case kmsg.ConfigResourceTypeBrokerLogger:
 		if !r.mayCluster(security.AlterConfigs) {
 			return kerr.ClusterAuthorizationFailed
@@ -235,12 +246,20 @@ func (a *brokerAPI) namesThisBroker(name string) error {
 	return nil
 }
 
-// screenBrokerConfig validates what the settings of this broker, or of all, would be:
-// the controller knows no broker's settings and takes whatever it is given.
-func (a *brokerAPI) screenBrokerConfig(broker string, ops []configOp) error {
+// checkBrokerChange validates a change to the dynamic settings of one broker, or of all if broker is "". key is the
+// API: AlterConfigs replaces all stored values. The node that receives the request from the client validates it,
+// because a forwarding Kafka broker supports other settings than Stele.
+func (v configView) checkBrokerChange(broker string, ops []configOp, key int16) error {
+	stored := v.image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: broker})
 	after := map[string]string{}
-	stored := a.image().Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: broker})
+	if key == int16(kmsg.IncrementalAlterConfigs) {
+		maps.Copy(after, stored)
+	}
 	for _, op := range ops {
+		if _, ok := stored[op.name]; ok && op.op == kmsg.IncrementalAlterConfigOpDelete {
+			delete(after, op.name) // also a value from Kafka that Stele would not accept
+			continue
+		}
 		def, err := dynamicSetting(op.name, broker == "")
 		if err != nil {
 			return err
@@ -265,22 +284,32 @@ func (a *brokerAPI) screenBrokerConfig(broker string, ops []configOp) error {
 			if err := def.Validate(value); err != nil {
 				return describe(kerr.InvalidRequest, "%v", err) // a broker says so of its own settings, unlike the controller of a topic's
 			}
-			if err := a.screenCordoned(op.name, value); err != nil {
+			if err := def.CheckChange(value); err != nil {
+				return describe(kerr.InvalidConfig, "%v", err)
+			}
+			if err := v.screenCordoned(broker, op.name, value); err != nil {
 				return err
 			}
 		}
+	}
+	proposed := layers(v.image, v.static, v.loggers.id)
+	if proposed.Broker = after; broker == "" {
+		proposed.Broker, proposed.Cluster = nil, after
+	}
+	if err := proposed.CheckDynamicRules(); err != nil {
+		return describe(kerr.InvalidRequest, "%v", err)
 	}
 	return nil
 }
 
 // screenCordoned refuses to cordon what is no log directory: it would have no effect, and nobody would know.
-func (a *brokerAPI) screenCordoned(name, value string) error {
-	if name != "cordoned.log.dirs" {
+func (v configView) screenCordoned(broker, name, value string) error {
+	if name != "cordoned.log.dirs" || broker != strconv.Itoa(int(v.loggers.id)) {
 		return nil
 	}
 	for _, dir := range config.SplitList(value) {
-		if dir != "*" && !slices.ContainsFunc(a.Config.LogDirs(), func(path string) bool { return SameDirectory(dir, path) }) {
-			return describe(kerr.InvalidConfig, "cordoned.log.dirs names %s, which is none of log.dirs: %s", dir, strings.Join(a.Config.LogDirs(), ", "))
+		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool { return SameDirectory(dir, path) }) {
+			return describe(kerr.InvalidConfig, "cordoned.log.dirs names %s, which is none of log.dirs: %s", dir, strings.Join(v.static.LogDirs(), ", "))
 		}
 	}
 	return nil
@@ -301,13 +330,7 @@ func listChanged(base, parts string, add bool) string {
 
 // dynamicSetting finds a broker setting that may change while brokers run.
 func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
-	plain := name
-	if rest, ok := strings.CutPrefix(name, "listener.name."); ok {
-		if _, setting, ok := strings.Cut(rest, "."); ok {
-			plain = setting
-		}
-	}
-	def, known := config.BrokerDef(plain)
+	def, known := config.LookupBroker(name)
 	switch {
 	case !known:
 		return nil, describe(kerr.InvalidConfig, "Unknown broker config name: %s", name)

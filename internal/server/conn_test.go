@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -427,7 +428,7 @@ func TestLimitsThatAreOffOrNothing(t *testing.T) {
 		c.send(frame(metadataRequest(), i))
 		c.wantAnswer(i)
 	}
-	_, addr = start(t, Options{MaxConnections: -1, Handlers: []Handler{metadataHandler(okMetadata)}})
+	_, addr = start(t, Options{Limits: &config.ConnectionLimits{}, Handlers: []Handler{metadataHandler(okMetadata)}})
 	dialRaw(t, addr).wantClosed()
 }
 
@@ -480,9 +481,10 @@ func TestB058_vanished_clients(t *testing.T) {
 func TestConnectionLimits(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]Options{
-		"max.connections":        {MaxConnections: 2},
-		"max.connections.per.ip": {MaxConnectionsPerIP: 2},
-		"overrides":              {MaxConnectionsPerIP: 1, MaxConnectionsPerIPOverrides: map[string]int{"127.0.0.1": 2}},
+		"max.connections":        {Limits: &config.ConnectionLimits{Total: 2, PerIP: 9}},
+		"file descriptors":       {MaxSockets: 2},
+		"max.connections.per.ip": {Limits: &config.ConnectionLimits{Total: 9, PerIP: 2}},
+		"overrides":              {Limits: &config.ConnectionLimits{Total: 9, PerIP: 1, ByIP: map[string]int{"127.0.0.1": 2}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -21,6 +21,7 @@ func (a *ControllerAPI) incrementalAlterConfigs(r *Request) (kmsg.Response, erro
 	var places []int // of the allowed
 	for i, resource := range req.Resources {
 		answer := askAlterConfigs(r, resource.ResourceType, resource.ResourceName)
+		a.checkDirectChange(r, &answer, incrementalOps(resource.Configs))
 		switch {
 		case answer.ErrorCode != 0:
 		case resource.ResourceType == kmsg.ConfigResourceTypeBrokerLogger:
@@ -37,11 +38,24 @@ func (a *ControllerAPI) incrementalAlterConfigs(r *Request) (kmsg.Response, erro
 	return resp, err
 }
 
-func (a *ControllerAPI) alterLoggers(resource *kmsg.IncrementalAlterConfigsRequestResource, validateOnly bool) error {
-	var ops []configOp
-	for _, c := range resource.Configs {
-		ops = append(ops, configOp{c.Name, c.Op, c.Value})
+// checkDirectChange validates broker settings that a client sent straight to the controller (KIP-919), and records a
+// rejection in result.
+func (a *ControllerAPI) checkDirectChange(r *Request, result *alteredConfig, ops []configOp) {
+	if r.Forwarded || result.ErrorCode != 0 || result.ResourceType != kmsg.ConfigResourceTypeBroker {
+		return
 	}
+	err := checkOps(ops)
+	if err == nil {
+		view := configView{a.host.Committed(), a.node.Config, nodeLoggers{id: a.node.ID}}
+		err = view.checkBrokerChange(result.ResourceName, ops, r.Key)
+	}
+	if err != nil {
+		result.ErrorCode, result.ErrorMessage = refusal(err)
+	}
+}
+
+func (a *ControllerAPI) alterLoggers(resource *kmsg.IncrementalAlterConfigsRequestResource, validateOnly bool) error {
+	ops := incrementalOps(resource.Configs)
 	if err := checkOps(ops); err != nil {
 		return err
 	}
@@ -57,6 +71,7 @@ func (a *ControllerAPI) alterConfigs(r *Request) (kmsg.Response, error) {
 	var places []int // of the allowed
 	for i, resource := range req.Resources {
 		answer := askAlterConfigs(r, resource.ResourceType, resource.ResourceName)
+		a.checkDirectChange(r, &answer, replacingOps(resource.Configs))
 		if answer.ErrorCode == 0 {
 			allowed.Resources, places = append(allowed.Resources, resource), append(places, i)
 		}

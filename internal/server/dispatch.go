@@ -32,6 +32,7 @@ type Handler struct {
 // handler's until the answer is on its way: what is to outlive it must be copied, save the strings and,
 // of APIs decoded by kmsg, the byte slices.
 type Request struct {
+	Forwarded     bool // the request arrived in an Envelope (KIP-590)
 	Key, Version  int16
 	CorrelationID int32
 	ClientID      string

@@ -55,7 +55,7 @@ func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]b
 	inner := &Request{
 		Key: header.Key, Version: header.Version, CorrelationID: header.CorrelationID, ClientID: header.ClientID,
 		Principal: principal, Listener: r.Listener, Scope: r.Scope, ClientAddr: net.IP(req.ClientHostAddress), ConnID: r.ConnID,
-		Received: r.Received, Size: len(req.RequestData), Msg: message, conn: r.conn,
+		Received: r.Received, Size: len(req.RequestData), Msg: message, Forwarded: true, conn: r.conn,
 	}
 	answer, err := handle(a, inner)
 	if errors.Is(err, errUnknownElement) {

@@ -18,6 +18,8 @@ type Listener struct {
 	Scope   wire.Scope // ScopeController for those in controller.listener.names, else ScopeBroker
 	// Protected says that who is at the other end has proved who it is.
 	Protected bool
+	// Dedicated marks the inter-broker listener of a broker that has other listeners for clients.
+	Dedicated bool
 }
 
 // ListenError reports a listener that could not be opened.
@@ -45,6 +47,7 @@ type listener struct {
 	name      string
 	scope     wire.Scope
 	protected bool
+	dedicated bool
 	handlers  handlers
 	l         net.Listener
 }
@@ -86,13 +89,13 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	switch {
 	case s.stopped:
 		limit = "shutdown"
-	case len(s.conns) >= s.opts.MaxConnections:
-		limit, value = "max.connections", s.opts.MaxConnections
-	case s.perIP[from] >= s.ipLimit(from):
-		limit, value = "max.connections.per.ip", s.ipLimit(from)
+	case len(s.conns) >= s.socketLimit(ln):
+		limit, value = "max.connections", s.socketLimit(ln)
 	default:
+		limit, value = s.quotas[ln.scope].acquire(ln, from)
+	}
+	if limit == "" {
 		s.conns[c] = struct{}{}
-		s.perIP[from]++
 		s.serving.Add(1)
 	}
 	s.mu.Unlock()
@@ -104,6 +107,7 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 		return
 	}
 	s.metrics.connectionAccepted(ln.name)
+	wire.SetSocketBuffers(nc, s.opts.ReceiveBuffer, s.opts.SendBuffer)
 	go func() {
 		defer s.serving.Done()
 		defer s.forget(c, from)
@@ -111,18 +115,9 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	}()
 }
 
-func (s *Server) ipLimit(ip string) int {
-	if n, ok := s.opts.MaxConnectionsPerIPOverrides[ip]; ok {
-		return n
-	}
-	return s.opts.MaxConnectionsPerIP
-}
-
 func (s *Server) forget(c *conn, from string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
-	if s.perIP[from]--; s.perIP[from] == 0 {
-		delete(s.perIP, from)
-	}
+	s.quotas[c.ln.scope].release(c.ln, from)
 }

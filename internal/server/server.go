@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -31,15 +32,15 @@ type Options struct {
 	// of it are still being served. It must not block.
 	OnPeerClosed func(PeerClosed)
 
-	MaxRequest                   int            // socket.request.max.bytes
-	RequestMemory                int64          // queued.max.request.bytes; 0 or less: DefaultRequestMemory
-	MaxIdle                      time.Duration  // connections.max.idle.ms; default 10 minutes, negative for no limit
-	MaxConnections               int            // max.connections; negative for none at all
-	MaxConnectionsPerIP          int            // max.connections.per.ip; negative for none but those with an override
-	MaxConnectionsPerIPOverrides map[string]int // max.connections.per.ip.overrides, by address
-	WriteTimeout                 time.Duration  // how long a client may take no bytes of an answer; default 30 s
-	MaxInFlight                  int            // Produce requests in flight on one connection; default 64
-	MaxInFlightBytes             int            // their bytes not yet appended; default 8 MiB
+	MaxRequest                int                      // socket.request.max.bytes
+	RequestMemory             int64                    // queued.max.request.bytes; 0 or less: DefaultRequestMemory
+	MaxIdle                   time.Duration            // connections.max.idle.ms; default 10 minutes, negative for no limit
+	Limits                    *config.ConnectionLimits // static connection limits; nil for none
+	MaxSockets                int                      // connections that the file descriptor limit allows; 0 for no limit
+	ReceiveBuffer, SendBuffer int                      // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
+	WriteTimeout              time.Duration            // how long a client may take no bytes of an answer; default 30 s
+	MaxInFlight               int                      // Produce requests in flight on one connection; default 64
+	MaxInFlightBytes          int                      // their bytes not yet appended; default 8 MiB
 	// Listen opens a socket; default net.Listen. The seam for networks in memory.
 	Listen func(network, address string) (net.Listener, error)
 }
@@ -57,8 +58,8 @@ func (o Options) withDefaults() Options {
 	if o.MaxIdle < 0 {
 		o.MaxIdle = math.MaxInt64
 	}
-	setDefault(&o.MaxConnections, math.MaxInt)
-	setDefault(&o.MaxConnectionsPerIP, math.MaxInt)
+	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt})
+	setDefault(&o.MaxSockets, math.MaxInt)
 	setDefault(&o.WriteTimeout, 30*time.Second)
 	setDefault(&o.MaxInFlight, 64)
 	setDefault(&o.MaxInFlightBytes, 8<<20)
@@ -104,7 +105,7 @@ type Server struct {
 
 	mu      sync.Mutex // guards the fields below; never held over IO
 	conns   map[*conn]struct{}
-	perIP   map[string]int
+	quotas  map[wire.Scope]*connectionQuota
 	stopped bool
 }
 
@@ -113,7 +114,10 @@ type Server struct {
 func New(o Options) *Server {
 	s := &Server{
 		opts: o.withDefaults(), draining: make(chan struct{}),
-		conns: make(map[*conn]struct{}), perIP: make(map[string]int),
+		conns: make(map[*conn]struct{}),
+	}
+	s.quotas = map[wire.Scope]*connectionQuota{
+		wire.ScopeBroker: newConnectionQuota(*s.opts.Limits), wire.ScopeController: newConnectionQuota(*s.opts.Limits),
 	}
 	s.log = s.opts.Logger
 	s.budget = NewBudget(s.opts.RequestMemory)
@@ -153,7 +157,7 @@ func (s *Server) Start() error {
 			s.listeners = nil
 			return &ListenError{Listener: l.Name, Address: l.Address, Err: err}
 		}
-		s.listeners = append(s.listeners, &listener{name: l.Name, scope: l.Scope, protected: l.Protected, handlers: s.handlersFor(l.Scope), l: nl})
+		s.listeners = append(s.listeners, &listener{name: l.Name, scope: l.Scope, protected: l.Protected, dedicated: l.Dedicated, handlers: s.handlersFor(l.Scope), l: nl})
 	}
 	for _, ln := range s.listeners {
 		s.accepting.Go(func() { s.accept(ln) })

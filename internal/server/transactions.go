@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/txn"
 )
@@ -430,7 +430,7 @@ func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsReque
 	}
 	filter.NoState = len(req.StateFilters) > 0 && len(filter.States) == 0
 	if req.Version >= 1 && req.DurationFilterMillis >= 0 {
-		filter.Duration = time.Duration(min(req.DurationFilterMillis, int64(1<<63-1)/int64(time.Millisecond))) * time.Millisecond
+		filter.Duration = saturate.Millis(req.DurationFilterMillis)
 	}
 	if req.Version >= 2 && req.TransactionalIDPattern != nil && *req.TransactionalIDPattern != "" {
 		pattern, err := wholePattern(*req.TransactionalIDPattern)

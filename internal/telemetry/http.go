@@ -36,7 +36,7 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 		fmt.Fprintln(w, "ready")
 	})
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
-	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
+	// pprof.Cmdline is deliberately absent: --set arguments can contain secrets.
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
@@ -44,8 +44,8 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 }
 
 // Start listens on address and serves h. The error names the address and what to do.
-func Start(address string, h http.Handler) (*Endpoint, error) {
-	l, err := net.Listen("tcp", address)
+func Start(listen func(network, address string) (net.Listener, error), address string, h http.Handler) (*Endpoint, error) {
+	l, err := listen("tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("cannot serve metrics and health on %s (http.listen; give it another address): %w", address, err)
 	}

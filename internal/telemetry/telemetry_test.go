@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -36,7 +37,7 @@ func TestEndpoint(t *testing.T) {
 	t.Parallel()
 	ready := NewReadiness("metadata", "listeners")
 	metrics := NewRegistry()
-	e, err := Start("127.0.0.1:0", Handler(metrics, ready))
+	e, err := Start(net.Listen, "127.0.0.1:0", Handler(metrics, ready))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +69,7 @@ func TestEndpoint(t *testing.T) {
 	if code, body = get(t, base+"/debug/pprof/"); code != 200 || !strings.Contains(body, "goroutine") {
 		t.Fatalf("pprof: %d", code)
 	}
-	if _, err := Start(e.Addr().String(), nil); err == nil || !strings.Contains(err.Error(), "http.listen") {
+	if _, err := Start(net.Listen, e.Addr().String(), nil); err == nil || !strings.Contains(err.Error(), "http.listen") {
 		t.Fatalf("got %v", err)
 	}
 }

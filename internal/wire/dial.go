@@ -22,6 +22,22 @@ type DialOptions struct {
 	SoftwareName    string // default "stele"
 	SoftwareVersion string // default "0"
 	MaxFrame        int    // largest answer accepted, in bytes; default DefaultMaxFrame
+	ReceiveBuffer   int    // SO_RCVBUF in bytes; 0: sized by the kernel
+}
+
+// SetSocketBuffers sets SO_RCVBUF and SO_SNDBUF, in bytes. A size of 0 leaves that buffer unchanged. The sizes are
+// hints that the kernel caps, so a failure is not an error.
+func SetSocketBuffers(c net.Conn, receive, send int) {
+	socket, ok := c.(interface {
+		SetReadBuffer(bytes int) error
+		SetWriteBuffer(bytes int) error
+	})
+	if ok && receive > 0 {
+		_ = socket.SetReadBuffer(receive)
+	}
+	if ok && send > 0 {
+		_ = socket.SetWriteBuffer(send)
+	}
 }
 
 // ErrConnClosed is what requests get that were waiting, or come, when the connection is closed by us.
@@ -88,6 +104,7 @@ func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) 
 	if err != nil {
 		return nil, err
 	}
+	SetSocketBuffers(nc, opts.ReceiveBuffer, 0)
 	c := &Conn{opts: opts, conn: nc, dead: make(chan struct{}), done: make(chan struct{})}
 	go c.read()
 	if err := c.negotiate(ctx); err != nil {

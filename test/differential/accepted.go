@@ -190,14 +190,13 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.brokerResource() && slices.Contains(ownDefaults, f.eitherText("Name"))
 		}},
-	{"broker-listeners", "listeners that leave out the controller's: Kafka refuses them at once", "Stele looks at them at the next start", always,
+	{"read-only-settings", "listeners, listener.security.protocol.map, config.providers and num.recovery.threads.per.data.dir are described as read-only", "Stele applies them only at startup, so it rejects a dynamic change", always,
 		func(f Finding) bool {
-			return f.Key == 44 && alters(f.Request, "listeners") && f.kafkaInt("ErrorCode") == 42 && f.steleInt("ErrorCode") == 0
+			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
-	{"kraft-version", "kraft.version can be raised with UpdateFeatures", "Stele's voters are fixed, or changed in another way: INVALID_UPDATE_VERSION", always,
+	{"inactive-settings", "Kafka accepts settings of share groups, streams groups and tiered storage; Stele returns INVALID_CONFIG", "they would have no effect", always,
 		func(f Finding) bool {
-			req, ok := f.Request.(*kmsg.UpdateFeaturesRequest)
-			return ok && slices.ContainsFunc(req.FeatureUpdates, func(u kmsg.UpdateFeaturesRequestFeatureUpdate) bool { return u.Feature == "kraft.version" })
+			return f.Key == 44 && alters(f.Request, "share.auto.offset.reset") && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 40
 		}},
 	{"negative-records", "records of a negative length in a compact layout, in a damaged Produce", "Kafka takes them for null; Stele closes the connection, as with any other length that cannot be", rare,
 		func(f Finding) bool {

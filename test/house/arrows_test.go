@@ -17,24 +17,25 @@ const module = "github.com/stelelog/stele"
 // missing here may not exist; an import missing here may not be made. "*" allows
 // every package that stands earlier in `order`.
 var arrows = map[string][]string{
+	"internal/saturate":    {},
 	"internal/vfs":         {},
 	"internal/record":      {},
 	"internal/wire":        {},
-	"internal/config":      {},
+	"internal/config":      {"internal/saturate"},
 	"internal/quota":       {},
 	"internal/telemetry":   {},
 	"internal/ledger":      {},
 	"internal/epoch":       {"internal/vfs"},
 	"internal/metadata":    {"internal/config"},
-	"internal/log":         {"internal/ledger", "internal/record", "internal/epoch", "internal/vfs"},
+	"internal/log":         {"internal/saturate", "internal/ledger", "internal/record", "internal/epoch", "internal/vfs"},
 	"internal/tier":        {"internal/log", "internal/record", "internal/epoch", "internal/vfs"},
 	"internal/security":    {"internal/metadata"},
-	"internal/controller":  {"internal/metadata", "internal/config"},
+	"internal/controller":  {"internal/saturate", "internal/metadata", "internal/config"},
 	"internal/shard":       {"internal/ledger"},
-	"internal/group":       {"internal/ledger", "internal/metadata", "internal/shard"},
+	"internal/group":       {"internal/saturate", "internal/ledger", "internal/metadata", "internal/shard"},
 	"internal/txn":         {"internal/metadata", "internal/shard"},
 	"internal/quorum":      {"internal/ledger", "internal/controller", "internal/metadata", "internal/log", "internal/record", "internal/epoch", "internal/wire", "internal/vfs"},
-	"internal/replica":     {"internal/ledger", "internal/log", "internal/tier", "internal/epoch", "internal/record", "internal/metadata"},
+	"internal/replica":     {"internal/saturate", "internal/ledger", "internal/log", "internal/tier", "internal/epoch", "internal/record", "internal/metadata"},
 	"internal/coordinator": {"internal/shard", "internal/group", "internal/txn", "internal/replica", "internal/metadata", "internal/record"},
 	"internal/broker":      {"*"},
 	"internal/server":      {"*"},
@@ -47,7 +48,7 @@ var arrows = map[string][]string{
 // order is the list of rooms from the cellar up; "*" in arrows means "anything
 // above me in this list", which is anything written earlier.
 var order = []string{
-	"internal/vfs", "internal/record", "internal/wire", "internal/config", "internal/quota", "internal/telemetry", "internal/ledger",
+	"internal/saturate", "internal/vfs", "internal/record", "internal/wire", "internal/config", "internal/quota", "internal/telemetry", "internal/ledger",
 	"internal/epoch", "internal/metadata", "internal/log", "internal/tier", "internal/security", "internal/controller",
 	"internal/shard", "internal/group", "internal/txn", "internal/quorum", "internal/replica", "internal/coordinator", "internal/broker",
 	"internal/server", "internal/console", "consumer", "internal/cli", "cmd/stele",

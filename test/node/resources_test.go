@@ -89,7 +89,7 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 		"append":               {altered{ofGroup, "g", []alteration{add("streams.rack.aware.assignment.tags", "a")}}, 40},
 		"append to a number":   {altered{ofGroup, "g", []alteration{add("consumer.session.timeout.ms", "1")}}, 40},
 		"deliveries":           {altered{ofGroup, "g", []alteration{set("share.delivery.count.limit", "11")}}, 40},
-		"reset by duration":    {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 0},
+		"reset by duration":    {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:PT1H")}}, 40},
 		"reset by nothing":     {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:P")}}, 40},
 		"reset to the past":    {altered{ofGroup, "g", []alteration{set("share.auto.offset.reset", "by_duration:-PT1S")}}, 40},
 		"subscription":         {altered{ofMetrics, "m", []alteration{set("interval.ms", "100"), set("metrics", "org.apache."), set("match", "client_id=a.*, client_software_name=b")}}, 0},

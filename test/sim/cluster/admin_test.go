@@ -72,7 +72,7 @@ func (a *admin) moveOnLonelyLeader(ctx context.Context) {
 	a.w.lines.say("node %d is cut off from the other nodes", leader)
 	for _, other := range a.w.hosts {
 		if other.id != int(leader) {
-			a.w.after(12*time.Second, a.w.net.block(int(leader), other.id))
+			a.w.after(12*time.Second, a.w.net.Block(int(leader), other.id))
 		}
 	}
 	a.moveToDirectory(ctx, int(leader), k, 0)

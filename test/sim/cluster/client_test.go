@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/sim/simnet"
 )
 
 // client is what all clients have: connections, and what they believe of the cluster. It belongs to one goroutine.
@@ -19,7 +20,7 @@ type client struct {
 	w     *world
 	name  string
 	rng   *rand.Rand
-	net   *attachment
+	net   *simnet.Host
 	conns map[int]*wire.Conn
 	known map[string]*knownTopic
 	stale bool // known is to be asked for anew
@@ -37,7 +38,7 @@ type knownPartition struct {
 }
 
 func (w *world) newClient(name string, number uint64) *client {
-	return &client{w: w, name: name, rng: rand.New(rand.NewPCG(w.seed, 0xc11e<<16|number)), net: w.net.attach(clientHost), conns: map[int]*wire.Conn{}, stale: true}
+	return &client{w: w, name: name, rng: rand.New(rand.NewPCG(w.seed, 0xc11e<<16|number)), net: w.net.Attach(clientHost), conns: map[int]*wire.Conn{}, stale: true}
 }
 
 func (c *client) close() {
@@ -74,7 +75,7 @@ func (c *client) ask(ctx context.Context, node int, patience time.Duration, req 
 	}
 	if conn == nil {
 		var err error
-		if conn, err = wire.Dial(limited, c.net.dial, fmt.Sprintf("n%d:9092", node), wire.DialOptions{ClientID: c.name}); err != nil {
+		if conn, err = wire.Dial(limited, c.net.Dial, fmt.Sprintf("n%d:9092", node), wire.DialOptions{ClientID: c.name}); err != nil {
 			return nil, err
 		}
 		c.conns[node] = conn

@@ -26,14 +26,14 @@ func (w *world) disturb() {
 	case n < 40:
 		other := w.rng.IntN(len(w.hosts) + 1)
 		w.lines.say("connections between %d and %d are cut", h.id, other)
-		w.net.reset(h.id, other)
+		w.net.Reset(h.id, other)
 	case n < 55:
 		w.split(h)
 	case n < 62:
 		by, d := w.upTo(1500*time.Millisecond), w.upTo(15*time.Second)
 		w.lines.say("node %d is slow by %s for %s", h.id, by, d)
-		w.net.delay(h.id, by)
-		w.after(d, func() { w.net.delay(h.id, 0) })
+		w.net.Delay(h.id, by)
+		w.after(d, func() { w.net.Delay(h.id, 0) })
 	case n < 70:
 		w.freeze(h)
 	case n < 76:
@@ -133,11 +133,11 @@ func (w *world) split(h *host) {
 		how := w.rng.IntN(3)
 		if how != 1 {
 			w.lines.say("from %d to %d is blocked for %s", h.id, other.id, d)
-			w.after(d, w.net.block(h.id, other.id))
+			w.after(d, w.net.Block(h.id, other.id))
 		}
 		if how != 2 {
 			w.lines.say("from %d to %d is blocked for %s", other.id, h.id, d)
-			w.after(d, w.net.block(other.id, h.id))
+			w.after(d, w.net.Block(other.id, h.id))
 		}
 	}
 }
@@ -148,8 +148,8 @@ func (w *world) freeze(h *host) {
 	w.lines.say("node %d is paused for %s", h.id, d)
 	for _, other := range append(w.hosts, &host{id: clientHost}) {
 		if other.id != h.id {
-			w.after(d, w.net.block(h.id, other.id))
-			w.after(d, w.net.block(other.id, h.id))
+			w.after(d, w.net.Block(h.id, other.id))
+			w.after(d, w.net.Block(other.id, h.id))
 		}
 	}
 }

@@ -18,7 +18,11 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/test/sim/simnet"
 )
+
+// clientHost is the host on which all clients run.
+const clientHost = 0
 
 // host is one machine: its disks, and the process that runs on it, if any.
 type host struct {
@@ -38,7 +42,7 @@ type host struct {
 type life struct {
 	h      *host
 	number int
-	net    *attachment
+	net    *simnet.Host
 	fault  *vfs.Fault
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -106,9 +110,9 @@ func (h *host) start() {
 	if h.life != nil || h.w.over.Load() {
 		return
 	}
-	h.w.net.powerOn(h.id)
+	h.w.net.PowerOn(h.id)
 	h.lives++
-	l := &life{h: h, number: h.lives, net: h.w.net.attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
+	l := &life{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.fault.Watch(l.operation)
 	h.life = l
@@ -140,7 +144,7 @@ func (l *life) run(c *config.Broker) {
 	defer close(l.ended)
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
 	n, err := cli.StartNode(l.ctx, c, logger, cli.Seams{
-		FS: l.fault, Listen: l.net.listen, Dial: l.net.dial, Leader: l.leader, Follow: l.followed,
+		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed,
 		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
 	})
 	if err == nil {
@@ -173,7 +177,7 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 		h.mu.Unlock()
 		return false
 	}
-	l.net.cutOff(off)
+	l.net.Disconnect(off)
 	h.disks = h.disks.CrashClone(loss, h.w.seed+uint64(h.lives)*7919)
 	if loss != vfs.LoseNothing {
 		h.loss = time.Now()
@@ -204,7 +208,7 @@ func (h *host) stop(pause time.Duration) {
 		h.mu.Unlock()
 		return // it crashed meanwhile
 	}
-	l.net.cutOff(false)
+	l.net.Disconnect(false)
 	h.life = nil
 	h.mu.Unlock()
 	l.cancel()

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/test/sim/simnet"
 )
 
 // world is one run of the simulator.
@@ -23,7 +24,7 @@ type world struct {
 	rng         *rand.Rand // of the faults; the main goroutine's
 	controllers int
 	eligible    bool // eligible leader replicas are kept
-	net         *network
+	net         *simnet.Network
 	hosts       []*host
 	lines       *lines
 	kinds       []*topicKind
@@ -58,7 +59,7 @@ type topicKind struct {
 
 func newWorld(seed uint64, c *coverage) *world {
 	w := &world{
-		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: newNetwork(seed), lines: newLines(c), coverage: c,
+		seed: seed, rng: rand.New(rand.NewPCG(seed, 0xfa17)), controllers: 3, net: simnet.New(seed), lines: newLines(c), coverage: c,
 		quiet: make(chan struct{}), ordered: map[uint64]bool{}, abandoned: map[uint64]bool{},
 		kinds: []*topicKind{
 			{name: "orders", partitions: 2, replicas: 3, minISR: 2},
@@ -451,7 +452,7 @@ func (w *world) heal() {
 	w.lines.say("healing")
 	close(w.quiet)
 	for _, h := range w.hosts {
-		w.net.delay(h.id, 0)
+		w.net.Delay(h.id, 0)
 		if l := h.now(); l != nil {
 			l.lagging.Store(0)
 			l.rotten.Store(0)

@@ -1,4 +1,6 @@
-package cluster
+// Package simnet is an in-memory TCP network with latency and fault injection, for tests in a synctest bubble. Host N
+// has the name "nN" and the address 10.0.0.N. All methods are safe for concurrent use.
+package simnet
 
 import (
 	"context"
@@ -15,11 +17,8 @@ import (
 	"time"
 )
 
-// clientHost is where all clients are: one host, the faults of whose network are those of the nodes.
-const clientHost = 0
-
-// network is what connects hosts. Bytes are never lost in a connection; connections break, stall, or cannot be made.
-type network struct {
+// Network is what connects hosts. Bytes are never lost in a connection; connections break, stall, or cannot be made.
+type Network struct {
 	mu        sync.Mutex
 	rng       *rand.Rand
 	changed   chan struct{} // closed, and made anew, when a listener or a way may have come back
@@ -31,23 +30,23 @@ type network struct {
 	port      int
 }
 
-func newNetwork(seed uint64) *network {
-	return &network{
+func New(seed uint64) *Network {
+	return &Network{
 		rng: rand.New(rand.NewPCG(seed, 0x0e7)), changed: make(chan struct{}), listeners: map[string]*listener{}, conns: map[*conn]struct{}{},
 		blocked: map[[2]int]int{}, slow: map[int]time.Duration{}, dark: map[int]bool{}, port: 20000,
 	}
 }
 
-// attachment is one process's place in the network; cut off, it says and hears nothing more.
-type attachment struct {
-	n    *network
+// Host is one process's place in the network; cut off, it says and hears nothing more.
+type Host struct {
+	n    *Network
 	host int
 	dead bool // n.mu
 }
 
-func (n *network) attach(host int) *attachment { return &attachment{n: n, host: host} }
+func (n *Network) Attach(host int) *Host { return &Host{n: n, host: host} }
 
-func (n *network) tellLocked() {
+func (n *Network) tellLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 	for c := range n.conns {
@@ -55,8 +54,8 @@ func (n *network) tellLocked() {
 	}
 }
 
-// block stops what goes from one host to another until the returned function is called.
-func (n *network) block(from, to int) (heal func()) {
+// Block stops what goes from one host to another until the returned function is called.
+func (n *Network) Block(from, to int) (heal func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	way := [2]int{from, to}
@@ -70,15 +69,15 @@ func (n *network) block(from, to int) (heal func()) {
 	}
 }
 
-// delay makes everything that host says or hears late.
-func (n *network) delay(host int, by time.Duration) {
+// Delay makes everything that host says or hears late.
+func (n *Network) Delay(host int, by time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.slow[host] = by
 }
 
-// reset breaks the connections between two hosts.
-func (n *network) reset(a, b int) (count int) {
+// Reset breaks the connections between two hosts.
+func (n *Network) Reset(a, b int) (count int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.conns {
@@ -90,9 +89,9 @@ func (n *network) reset(a, b int) (count int) {
 	return count
 }
 
-// cutOff ends a process's part in the network. off: its machine goes with it, and the other ends of its connections
+// Disconnect ends a process's part in the network. off: its machine goes with it, and the other ends of its connections
 // notice nothing before it is back.
-func (a *attachment) cutOff(off bool) {
+func (a *Host) Disconnect(off bool) {
 	n := a.n
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -118,8 +117,8 @@ func (a *attachment) cutOff(off bool) {
 	}
 }
 
-// powerOn brings a machine back: what others still say to its old processes is refused.
-func (n *network) powerOn(host int) {
+// PowerOn brings a machine back: what others still say to its old processes is refused.
+func (n *Network) PowerOn(host int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.dark[host] = false
@@ -131,7 +130,7 @@ func (n *network) powerOn(host int) {
 	n.tellLocked()
 }
 
-func (n *network) latencyLocked(from, to int) time.Duration {
+func (n *Network) latencyLocked(from, to int) time.Duration {
 	d := time.Duration(100+n.rng.IntN(900)) * time.Microsecond
 	if n.rng.IntN(300) == 0 {
 		d += time.Duration(n.rng.IntN(80)) * time.Millisecond
@@ -153,7 +152,7 @@ var errUnplugged = errors.New("the process is dead")
 // dialPatience is how long a connection is tried that nobody answers.
 const dialPatience = 60 * time.Second
 
-func (a *attachment) dial(ctx context.Context, _, addr string) (net.Conn, error) {
+func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	n := a.n
 	to, err := hostOf(addr)
 	if err != nil {
@@ -204,15 +203,15 @@ func (a *attachment) dial(ctx context.Context, _, addr string) (net.Conn, error)
 
 // listener is an open port.
 type listener struct {
-	n       *network
-	of      *attachment
+	n       *Network
+	of      *Host
 	addr    string
 	waiting []*conn
 	closed  bool
 	wake    chan struct{}
 }
 
-func (a *attachment) listen(_, addr string) (net.Listener, error) {
+func (a *Host) Listen(_, addr string) (net.Listener, error) {
 	n := a.n
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -284,8 +283,8 @@ func address(name string) net.Addr {
 
 // conn is one end of a connection.
 type conn struct {
-	n    *network
-	of   *attachment
+	n    *Network
+	of   *Host
 	host int
 	name string
 	peer *conn
