@@ -40,7 +40,7 @@ func TestEvents(t *testing.T) {
 		stele(command)
 	}
 	secret := []kadm.AlterConfig{{Name: "listener.name.plaintext.ssl.key.password", Value: new("hunter2")}}
-	if altered, err := kadm.NewClient(clientOf(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err != nil {
+	if altered, err := kadm.NewClient(clientOf(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
 		t.Fatal(altered, err)
 	}
 	for filter, want := range map[string][]ledger.Kind{
@@ -66,7 +66,7 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed", "listener.name.plaintext.ssl.key.password")
+	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}

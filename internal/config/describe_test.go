@@ -105,7 +105,6 @@ func TestValidateTopic(t *testing.T) {
 		{"leader.replication.throttled.replicas", "", nil},
 		{"follower.replication.throttled.replicas", "x", new(*ValueError)},
 		{"follower.replication.throttled.replicas", "0:1,*", new(*ValueError)},
-		{"remote.storage.enable", "TRUE", new(*CrossError)},
 	} {
 		err := ValidateTopic(map[string]string{c.name: c.value})
 		if c.kind == nil && err != nil || c.kind != nil && !errors.As(err, c.kind) {

@@ -29,14 +29,14 @@ func parseWithProviders(settings ...string) (*Broker, []Warning, error) {
 func TestConfigProvidersResolveReferences(t *testing.T) {
 	t.Parallel()
 	b, warnings, err := parseWithProviders("broker.rack=${file:/etc/node.properties:rack}-${env:APP_ZONE}",
-		"node.id=${dir:/etc/secrets:id}", "delegation.token.secret.key=${env:APP_NESTED}${plain}")
+		"node.id=${dir:/etc/secrets:id}", "http.listen=${env:APP_NESTED}${plain}")
 	if err != nil || len(warnings) > 0 {
 		t.Fatal(warnings, err)
 	}
 	if rack, id := b.String("broker.rack"), b.Int("node.id"); rack != "east-b" || id != 7 {
 		t.Errorf("rack %q, node %d; want east-b, 7", rack, id)
 	}
-	if got := b.String("delegation.token.secret.key"); got != "${env:APP_ZONE}${plain}" {
+	if got := b.String("http.listen"); got != "${env:APP_ZONE}${plain}" {
 		t.Errorf("substituted or plain text was expanded: %q", got)
 	}
 }

@@ -129,10 +129,7 @@ func TestReleaseUpgradeFinalizesSupportedFeatures(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	share, kraft := featureUpdate{metadata.FeatureShare, 2, 1}, featureUpdate{metadata.FeatureKRaftVersion, 1, 1}
-	r := k.updateFeatures(2, featureUpdate{metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1}, kraft, share)
-	if r.Err != nil {
-		t.Fatal(r.Err)
-	}
+	r := k.must(k.updateFeatures(2, featureUpdate{metadata.FeatureMetadataVersion, int16(metadata.LevelLatest), 1}, kraft, share))
 	img, skipped := k.c.Image(), r.Reply.(UpdateFeaturesReply).Skipped
 	if img.Feature(metadata.FeatureKRaftVersion) != 1 || img.Feature(metadata.FeatureShare) != 0 || len(skipped) != 1 {
 		t.Errorf("records %s, skipped %v; want kraft.version raised and share.version skipped", kinds(r.Records), skipped)

@@ -301,6 +301,10 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 				t.Errorf("%s is not listed", want.Name)
 				continue
 			}
+			switch want.Name { // dynamic in Kafka, applied only at startup in Stele
+			case "listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir":
+				want.ReadOnly = true
+			}
 			if int8(entry.ConfigType) != want.ConfigType || entry.ReadOnly != want.ReadOnly || entry.IsSensitive != want.IsSensitive {
 				t.Errorf("%s: type %d, read-only %t, sensitive %t; Kafka has %d, %t, %t", want.Name, entry.ConfigType, entry.ReadOnly, entry.IsSensitive, want.ConfigType, want.ReadOnly, want.IsSensitive)
 			}

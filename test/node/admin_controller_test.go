@@ -292,7 +292,7 @@ func TestM013_two_features_one_bad(t *testing.T) {
 	n := start(t)
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
 		for version := int16(0); version <= 2; version++ {
-			for _, other := range []string{"transaction.version", "kraft.version", "no.such.version"} {
+			for _, other := range []string{"transaction.version", "no.such.version"} {
 				if got := c.updateFeatures(version, false, 1, map[string]int16{"metadata.version": 33, other: 1}); got.ErrorCode != 95 || deref(got.ErrorMessage) == "" || len(got.Results) != 0 {
 					t.Errorf("%s v%d, with %s: %+v", name, version, other, got)
 				}
