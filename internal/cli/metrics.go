@@ -43,7 +43,7 @@ func (n *node) listenHTTP() error {
 	metrics.Register(n.collect)
 	pages := telemetry.Handler(metrics, n.readiness)
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
-	endpoint, err := telemetry.Start(addr, pages)
+	endpoint, err := telemetry.Start(n.seams.Listen, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
 		// Kafka's configurations for several nodes on one machine do not know this port.
 		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)
