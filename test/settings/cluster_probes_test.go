@@ -36,6 +36,10 @@ var nodeProbes = []probe{
 	{"controller.quorum.bootstrap.servers=n1:9093", "2:controller.quorum.voters=", 1, func(c *cluster) bool {
 		return c.start(2) == nil
 	}},
+	{"controller.quorum.auto.join.enable=true", "2:controller.quorum.voters= 2:process.roles=controller " +
+		"2:controller.quorum.bootstrap.servers=n1:9093 2:listeners=CONTROLLER://n2:9093", 1, func(c *cluster) bool {
+		return c.start(2) == nil && len(c.nodes[1].Quorum().Status().Voters) == 2
+	}},
 	{"cluster.id=anotheranotheranother1", "", 1, func(c *cluster) bool {
 		resp, err := c.metadata("t")
 		return err == nil && strings.HasPrefix(*resp.ClusterID, "another")
