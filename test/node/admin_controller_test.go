@@ -496,7 +496,12 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 	}
 	defer l.Close()
 	dead, alive := n.shadow(t, 77), n.shadow(t, 78)
-	alive.listener = l.Addr().String()
+	dying, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer dying.Close()
+	dead.listener, alive.listener = dying.Addr().String(), l.Addr().String()
 	for _, s := range []*shadow{dead, alive} {
 		if code := s.register(); code != 0 {
 			t.Fatalf("register: %d", code)
@@ -505,6 +510,14 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 			t.Fatalf("%+v", got)
 		}
 	}
+	// Only a listener that the controller has reached before counts as evidence.
+	_ = dying.SetDeadline(time.Now().Add(30 * time.Second))
+	probe, err := dying.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	probe.Close()
+	dying.Close()
 	begun := time.Now()
 	dead.conn.Close()
 	alive.conn.Close()
