@@ -217,12 +217,12 @@ func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 
 // SeekToBeginning sets the positions of partitions to the log start; it is looked up when they are next read.
 func (c *Consumer) SeekToBeginning(partitions ...TopicPartition) error {
-	return c.seekAll(Earliest, partitions)
+	return c.seekAll(ResetEarliest, partitions)
 }
 
 // SeekToEnd sets the positions of partitions to the end; it is looked up when they are next read.
 func (c *Consumer) SeekToEnd(partitions ...TopicPartition) error {
-	return c.seekAll(Latest, partitions)
+	return c.seekAll(ResetLatest, partitions)
 }
 
 // SeekToNearest mends a position: after a LogTruncationError it goes to where the histories part, or to the log start

@@ -94,7 +94,7 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 	var mu sync.Mutex
 	var events []ResetEvent
 	open := func(group string) *Consumer {
-		return opened(t, Options{BootstrapServers: seeds, GroupID: group, Reset: Earliest, DisableAutoCommit: true, MetadataMaxAge: time.Second,
+		return opened(t, Options{BootstrapServers: seeds, GroupID: group, Reset: ResetEarliest, DisableAutoCommit: true, MetadataMaxAge: time.Second,
 			OnReset: func(ev ResetEvent) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -209,7 +209,7 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 	y := newTally()
 	var mu sync.Mutex
 	var moved []ResetEvent
-	o := Options{BootstrapServers: seeds, GroupID: freshName("group"), Topics: []string{topic}, Reset: Earliest, Assignors: []Assignor{CooperativeSticky}, AutoCommitInterval: 200 * time.Millisecond,
+	o := Options{BootstrapServers: seeds, GroupID: freshName("group"), Topics: []string{topic}, Reset: ResetEarliest, Assignors: []Assignor{CooperativeStickyAssignor}, AutoCommitInterval: 200 * time.Millisecond,
 		OnReset: func(ev ResetEvent) {
 			if ev.Cause != CauseNoCommit {
 				mu.Lock()

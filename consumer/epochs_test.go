@@ -79,7 +79,7 @@ func TestE093_a_cut_log_is_gone_on_with_where_it_was_cut(t *testing.T) {
 		t.Errorf("counted %v", r.Stats().Resets)
 	}
 
-	s, r = at1000(t, func(o *Options) { reset(o, None) })
+	s, r = at1000(t, func(o *Options) { reset(o, ResetNone) })
 	s.elected([]reign{{5, 0}, {6, 900}}, 1200)
 	err := r.fails()
 	var cut *LogTruncationError
@@ -104,7 +104,7 @@ func TestE093_a_cut_log_is_gone_on_with_where_it_was_cut(t *testing.T) {
 func TestE094_an_epoch_that_nobody_knows(t *testing.T) {
 	// The answer (-1,-1): the policy earliest resets by policy, none is a truncation error without a divergent offset.
 	t.Parallel()
-	s, r := at1000(t, func(o *Options) { reset(o, Earliest) })
+	s, r := at1000(t, func(o *Options) { reset(o, ResetEarliest) })
 	s.elected([]reign{{4, 0}}, 2000)
 	if got := r.upTo(2000); got[0] != "0@4" {
 		t.Errorf("from %s", got[0])
@@ -112,7 +112,7 @@ func TestE094_an_epoch_that_nobody_knows(t *testing.T) {
 	if ev := r.happened(); len(ev) != 1 || ev[0].Cause != CauseTruncated || ev[0].Divergent.known || ev[0].LogStart != Known[int64](0) || ev[0].LogEnd != Known[int64](2000) {
 		t.Errorf("events %+v", ev)
 	}
-	s, r = at1000(t, func(o *Options) { reset(o, None) })
+	s, r = at1000(t, func(o *Options) { reset(o, ResetNone) })
 	s.elected([]reign{{4, 0}}, 2000)
 	var cut *LogTruncationError
 	if err := r.fails(); !errors.As(err, &cut) || cut.Divergent.known {
@@ -125,7 +125,7 @@ func TestE095_moved_as_far_as_was_read_of_the_older_epoch(t *testing.T) {
 	t.Parallel()
 	s := script(t, 2)
 	s.set(func() { s.logs[0].elect(1, 5, []reign{{1, 0}, {4, 500}, {5, 650}}, 1000) })
-	r := s.read(func(o *Options) { reset(o, Earliest) })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	r.upTo(1000)
 	cut := []reign{{1, 0}, {4, 500}, {6, 700}}
 	s.elected(cut, 1200)
@@ -150,7 +150,7 @@ func TestE096_a_longer_stranger_is_found_out(t *testing.T) {
 	t.Parallel()
 	s := script(t, 2)
 	s.set(func() { s.logs[0].elect(1, 5, []reign{{0, 0}, {5, 50}}, 100) })
-	r := s.read(func(o *Options) { reset(o, Earliest) })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	r.upTo(100)
 	s.elected([]reign{{0, 0}, {3, 50}, {6, 120}}, 150)
 	if got := r.upTo(150); got[0] != "50@3" || len(got) != 100 {
@@ -335,7 +335,7 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 			l.elect(1, 6, []reign{{6, 1500}}, 2000)
 			l.start = 1500
 		}
-		_, r := begin(t, Earliest, scriptedCommit{1000, 5, ""}, short)
+		_, r := begin(t, ResetEarliest, scriptedCommit{1000, 5, ""}, short)
 		if got := r.upTo(2000); got[0] != "1500@6" {
 			t.Errorf("from %s", got[0])
 		}
@@ -343,11 +343,11 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 		if len(ev) != 1 || ev[0].Cause != CauseBelowLogStart || ev[0].Skipped != 500 || ev[0].LogStart != Known[int64](1500) || ev[0].LogEnd != Known[int64](2000) || ev[0].To != Known(Position{1500, Known[int32](6)}) {
 			t.Errorf("events %+v", ev)
 		}
-		_, r = begin(t, Nearest, scriptedCommit{1000, 5, ""}, short)
+		_, r = begin(t, ResetNearest, scriptedCommit{1000, 5, ""}, short)
 		if got := r.upTo(2000); got[0] != "1500@6" {
 			t.Errorf("nearest: from %s", got[0])
 		}
-		_, r = begin(t, None, scriptedCommit{1000, 5, ""}, short)
+		_, r = begin(t, ResetNone, scriptedCommit{1000, 5, ""}, short)
 		var out *OffsetOutOfRangeError
 		if err := r.fails(); !errors.As(err, &out) || errors.As(err, new(*LogTruncationError)) || out.LogStart != Known[int64](1500) || out.LogEnd != Known[int64](2000) {
 			t.Errorf("none: %v", err)
@@ -356,7 +356,7 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 	t.Run("cut", func(t *testing.T) {
 		t.Parallel()
 		// The commit has no epoch: only the fetch tells. Then the same with one, which the leader changes under.
-		_, r := begin(t, Nearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) { l.elect(1, 6, []reign{{5, 0}}, 800) })
+		_, r := begin(t, ResetNearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) { l.elect(1, 6, []reign{{5, 0}}, 800) })
 		if ev := r.awaitEvents(1); ev[0].Cause != CauseAboveLogEnd || ev[0].To != Known(Position{800, Known[int32](6)}) {
 			t.Errorf("events %+v", ev)
 		}

@@ -42,7 +42,7 @@ func Example() {
 		BootstrapServers: []string{broker},
 		GroupID:          "billing",
 		Topics:           []string{"orders"},
-		Reset:            consumer.Earliest,
+		Reset:            consumer.ResetEarliest,
 		Logger:           slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
@@ -71,7 +71,7 @@ func ExampleResetEvent() {
 	defer cancel()
 	c, err := consumer.New(consumer.Options{
 		BootstrapServers: []string{broker},
-		Reset:            consumer.Earliest,
+		Reset:            consumer.ResetEarliest,
 		Logger:           slog.New(slog.DiscardHandler),
 		OnReset:          func(e consumer.ResetEvent) { fmt.Println(e) },
 	})
@@ -104,7 +104,7 @@ func ExampleOffsetOutOfRangeError() {
 	broker := written("events", "started")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	c, err := consumer.New(consumer.Options{BootstrapServers: []string{broker}, Reset: consumer.None})
+	c, err := consumer.New(consumer.Options{BootstrapServers: []string{broker}, Reset: consumer.ResetNone})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -134,7 +134,7 @@ func ExampleConsumer_Poll() {
 		BootstrapServers:  []string{broker},
 		GroupID:           "counting",
 		Topics:            []string{"clicks"},
-		Reset:             consumer.Earliest,
+		Reset:             consumer.ResetEarliest,
 		DisableAutoCommit: true,
 		Logger:            slog.New(slog.DiscardHandler),
 	})

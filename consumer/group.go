@@ -14,7 +14,7 @@ import (
 )
 
 var balancers = map[Assignor]kgo.GroupBalancer{
-	Range: kgo.RangeBalancer(), RoundRobin: kgo.RoundRobinBalancer(), Sticky: kgo.StickyBalancer(), CooperativeSticky: kgo.CooperativeStickyBalancer(),
+	RangeAssignor: kgo.RangeBalancer(), RoundRobinAssignor: kgo.RoundRobinBalancer(), StickyAssignor: kgo.StickyBalancer(), CooperativeStickyAssignor: kgo.CooperativeStickyBalancer(),
 }
 
 // subscription is what a group member wants to read.

@@ -113,13 +113,13 @@ func TestGroupSharesOut(t *testing.T) {
 	// With every assignor: two members share the partitions, one leaves, and all records are read once; what was consumed is committed with epochs.
 	t.Parallel()
 	addr := sharedNode(t)
-	for _, assignors := range [][]Assignor{{Range}, {RoundRobin}, {Sticky}, {CooperativeSticky}, nil} {
+	for _, assignors := range [][]Assignor{{RangeAssignor}, {RoundRobinAssignor}, {StickyAssignor}, {CooperativeStickyAssignor}, nil} {
 		t.Run(fmt.Sprint(assignors), func(t *testing.T) {
 			t.Parallel()
 			client, admin := clientOf(t, kgo.SeedBrokers(addr))
 			topic := created(t, admin, 4, 1, nil)
 			group, y := freshName("group"), newTally()
-			o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Assignors: assignors, Reset: Earliest}
+			o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Assignors: assignors, Reset: ResetEarliest}
 			produced(t, client, topic, 4, 0, 400)
 			a := join1(t, o, y)
 			eventually(t, "the first 400", func() bool { return y.all(400) })
@@ -131,7 +131,7 @@ func TestGroupSharesOut(t *testing.T) {
 			eventually(t, "all four", func() bool { return len(a.Assignment()) == 4 })
 			produced(t, client, topic, 4, 800, 400)
 			eventually(t, "all", func() bool { return y.all(1200) })
-			cooperative := len(assignors) == 1 && assignors[0] == CooperativeSticky
+			cooperative := len(assignors) == 1 && assignors[0] == CooperativeStickyAssignor
 			if told := a.rebalances(); cooperative == slices.Contains(told, "revoked 4") {
 				t.Errorf("told %v", told)
 			}
@@ -158,7 +158,7 @@ func TestSubscriptionByPattern(t *testing.T) {
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
 	one := created(t, admin, 1, 1, nil)
 	y := newTally()
-	m := join1(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), TopicPattern: regexp.MustCompile(one + "(-more)?"), Reset: Earliest, MetadataMaxAge: 100 * time.Millisecond}, y)
+	m := join1(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), TopicPattern: regexp.MustCompile(one + "(-more)?"), Reset: ResetEarliest, MetadataMaxAge: 100 * time.Millisecond}, y)
 	produced(t, client, one, 1, 0, 10)
 	eventually(t, "the first topic", func() bool { return y.all(10) })
 	if _, err := admin.CreateTopic(t.Context(), 1, 1, nil, one+"-more"); err != nil {
@@ -183,7 +183,7 @@ func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
 	group := freshName("group")
 	var a *Consumer
 	revoked := make(chan error, 10)
-	o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: Earliest, DisableAutoCommit: true, MaxPollRecords: 10, HeartbeatInterval: 100 * time.Millisecond}
+	o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: ResetEarliest, DisableAutoCommit: true, MaxPollRecords: 10, HeartbeatInterval: 100 * time.Millisecond}
 	first := o
 	first.OnRevoked = func(ctx context.Context, partitions []TopicPartition) { revoked <- a.Commit(ctx) }
 	a = opened(t, first)
@@ -246,7 +246,7 @@ func TestTooSlowAProgramLosesItsPartitions(t *testing.T) {
 	produced(t, client, topic, 1, 0, 100)
 	lost := make(chan error, 1)
 	var c *Consumer
-	c = opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Topics: []string{topic}, Reset: Earliest, MaxPollInterval: 300 * time.Millisecond, HeartbeatInterval: 50 * time.Millisecond, DisableAutoCommit: true,
+	c = opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Topics: []string{topic}, Reset: ResetEarliest, MaxPollInterval: 300 * time.Millisecond, HeartbeatInterval: 50 * time.Millisecond, DisableAutoCommit: true,
 		OnLost: func(ctx context.Context, partitions []TopicPartition) {
 			lost <- c.CommitPositions(ctx, map[TopicPartition]Position{partitions[0]: {1, Known[int32](0)}})
 		}})
@@ -289,7 +289,7 @@ func TestStaticMember(t *testing.T) {
 	topic := created(t, admin, 2, 1, nil)
 	produced(t, client, topic, 2, 0, 20)
 	y, group := newTally(), freshName("group")
-	o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: Earliest}
+	o := Options{BootstrapServers: []string{addr}, GroupID: group, Topics: []string{topic}, Reset: ResetEarliest}
 	one, two := o, o
 	one.GroupInstanceID, two.GroupInstanceID = "one", "two"
 	a := join1(t, one, y)
@@ -322,7 +322,7 @@ func TestQueries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Reset: Earliest, DisableAutoCommit: true})
+	c := opened(t, Options{BootstrapServers: []string{addr}, GroupID: freshName("group"), Reset: ResetEarliest, DisableAutoCommit: true})
 	if err := c.Assign(tp); err != nil {
 		t.Fatal(err)
 	}
@@ -426,7 +426,7 @@ func TestReadCommitted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c := opened(t, Options{BootstrapServers: []string{addr}, Reset: Earliest, Isolation: ReadCommitted})
+	c := opened(t, Options{BootstrapServers: []string{addr}, Reset: ResetEarliest, Isolation: ReadCommitted})
 	if err := c.Assign(tp); err != nil {
 		t.Fatal(err)
 	}

@@ -31,10 +31,10 @@ type Assignor string
 
 // The assignors of partition.assignment.strategy. A group uses the first one that all members name.
 const (
-	Range             Assignor = "range"
-	RoundRobin        Assignor = "roundrobin"
-	Sticky            Assignor = "sticky"
-	CooperativeSticky Assignor = "cooperative-sticky" // partitions that stay are read on during a rebalance
+	RangeAssignor             Assignor = "range"
+	RoundRobinAssignor        Assignor = "roundrobin"
+	StickyAssignor            Assignor = "sticky"
+	CooperativeStickyAssignor Assignor = "cooperative-sticky" // partitions that stay are read on during a rebalance
 )
 
 // Protocol is how a group shares out partitions: group.protocol.
@@ -64,7 +64,7 @@ type Options struct {
 	GroupInstanceID string
 	// Protocol is Classic by default: group.protocol.
 	Protocol Protocol
-	// Assignors are for Classic. Default: Range, then CooperativeSticky: partition.assignment.strategy.
+	// Assignors are for Classic. Default: RangeAssignor, then CooperativeStickyAssignor: partition.assignment.strategy.
 	Assignors []Assignor
 	// RemoteAssignor names an assignor of the coordinator, for ConsumerProtocol: group.remote.assignor.
 	RemoteAssignor string
@@ -74,7 +74,7 @@ type Options struct {
 	// left out.
 	TopicPattern *regexp.Regexp
 
-	// Reset is where to begin without a position. Default: Latest: auto.offset.reset.
+	// Reset is where to begin without a position. Default: ResetLatest: auto.offset.reset.
 	Reset ResetPolicy
 	// Isolation is ReadUncommitted by default: isolation.level.
 	Isolation Isolation
@@ -296,7 +296,7 @@ func (o *Options) complete() error {
 	fill(&o.ClientID, "stele-consumer")
 	fill(&o.Protocol, Classic)
 	if len(o.Assignors) == 0 {
-		o.Assignors = []Assignor{Range, CooperativeSticky}
+		o.Assignors = []Assignor{RangeAssignor, CooperativeStickyAssignor}
 	}
 	fill(&o.AutoCommitInterval, 5*time.Second)
 	fill(&o.FetchMinBytes, 1)

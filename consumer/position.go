@@ -296,16 +296,16 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 	switch {
 	case ok && cut.Divergent.known:
 		at, _ := cut.Divergent.Get()
-		m.lookup = &lookup{cause: CauseTruncated, policy: Nearest, start: cut.LogStart, end: cut.LogEnd}
+		m.lookup = &lookup{cause: CauseTruncated, policy: ResetNearest, start: cut.LogStart, end: cut.LogEnd}
 		m.part(at, cut.AtMost, now, &eff)
 	case ok && cut.TopicRecreated:
-		m.begin(CauseTopicRecreated, Nearest)
+		m.begin(CauseTopicRecreated, ResetNearest)
 	case ok:
-		m.begin(CauseTruncated, Nearest)
+		m.begin(CauseTruncated, ResetNearest)
 	case m.has:
-		m.begin("", Nearest)
+		m.begin("", ResetNearest)
 	default:
-		m.begin(CauseNoCommit, Nearest)
+		m.begin(CauseNoCommit, ResetNearest)
 	}
 	return eff
 }

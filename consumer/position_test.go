@@ -109,7 +109,7 @@ func TestATransientRefusalIsAnErrorAfterAWhile(t *testing.T) {
 	// An offset within the log that the leader goes on refusing is an error after half a minute, and is never reset.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&tuning{policy: Latest}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
+	m := machineAt(&tuning{policy: ResetLatest}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
 	for begun := now; ; {
 		tag, ok := m.fetchable(now)
 		if !ok {
@@ -150,7 +150,7 @@ func TestATopicMadeAnewIsAnotherLog(t *testing.T) {
 	// A new topic id voids the position: it is reset by policy with the cause topic-recreated, or is an error.
 	t.Parallel()
 	now := time.Now()
-	for _, policy := range []ResetPolicy{Earliest, None} {
+	for _, policy := range []ResetPolicy{ResetEarliest, ResetNone} {
 		m := machineAt(&tuning{policy: policy}, leaderAndEpoch{1, epoch(0)}, Position{1000, epoch(0)})
 		if eff := m.learn(leaderAndEpoch{1, epoch(0)}, [16]byte{2}, now); !eff.discard {
 			t.Error("what was fetched of the old one is kept")
@@ -160,7 +160,7 @@ func TestATopicMadeAnewIsAnotherLog(t *testing.T) {
 			q, _, _ := m.want(now)
 			events = m.reply(answer{number: q.number, offset: offset}, now).events
 		}
-		if policy == None {
+		if policy == ResetNone {
 			var cut *LogTruncationError
 			if !errors.As(m.err, &cut) || !cut.TopicRecreated {
 				t.Errorf("none: %v", m.err)

@@ -139,7 +139,7 @@ func TestDamageIsNamedAndPassedByNothing(t *testing.T) {
 	s := script(t, 1)
 	s.set(func() { s.logs[0].elect(1, 5, []reign{{5, 0}}, 300) })
 	s.answer[1] = s.damage(100)
-	r := s.read(func(o *Options) { reset(o, Earliest) })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	if got := r.upTo(100); len(got) != 100 {
 		t.Errorf("%d records before the damage", len(got))
 	}
@@ -243,7 +243,7 @@ func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
 		s.logs = append(s.logs, &scriptedLog{lso: -1, replica: -1})
 		s.logs[1].elect(1, 5, []reign{{5, 0}}, 0)
 	})
-	r := s.read(func(o *Options) { reset(o, Earliest); o.MaxPartitionFetchBytes = 1 })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest); o.MaxPartitionFetchBytes = 1 })
 	idle := TopicPartition{tp0.Topic, 1}
 	if err := r.Assign(tp0, idle); err != nil {
 		t.Fatal(err)

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// ResetPolicy says where to go on when there is no position to go on from: auto.offset.reset. The zero value is Latest,
-// as in Kafka. Records that were cut from a log are another matter: every policy but None goes on where the histories
+// ResetPolicy says where to go on when there is no position to go on from: auto.offset.reset. The zero value is ResetLatest,
+// as in Kafka. Records that were cut from a log are another matter: every policy but ResetNone goes on where the histories
 // part.
 type ResetPolicy struct {
 	kind resetKind
@@ -27,19 +27,19 @@ const (
 )
 
 var (
-	// Latest goes on at the end: the high watermark, or the last stable offset with read_committed.
-	Latest = ResetPolicy{kind: resetLatest}
-	// Earliest goes on at the log start.
-	Earliest = ResetPolicy{kind: resetEarliest}
-	// None makes it an error.
-	None = ResetPolicy{kind: resetNone}
-	// Nearest goes on at the end of the log that the position was beyond; without a position at the log start.
-	Nearest = ResetPolicy{kind: resetNearest}
+	// ResetLatest goes on at the end: the high watermark, or the last stable offset with read_committed.
+	ResetLatest = ResetPolicy{kind: resetLatest}
+	// ResetEarliest goes on at the log start.
+	ResetEarliest = ResetPolicy{kind: resetEarliest}
+	// ResetNone makes it an error.
+	ResetNone = ResetPolicy{kind: resetNone}
+	// ResetNearest goes on at the end of the log that the position was beyond; without a position at the log start.
+	ResetNearest = ResetPolicy{kind: resetNearest}
 )
 
-// ByDuration goes on at the first record that is not older than d (KIP-1106). While there is none, it is waited for:
+// ResetByDuration goes on at the first record that is not older than d (KIP-1106). While there is none, it is waited for:
 // going to the end instead would pass over records that come in between.
-func ByDuration(d time.Duration) ResetPolicy { return ResetPolicy{kind: resetByDuration, back: d} }
+func ResetByDuration(d time.Duration) ResetPolicy { return ResetPolicy{kind: resetByDuration, back: d} }
 
 // String is the policy as auto.offset.reset has it.
 func (p ResetPolicy) String() string {
@@ -59,7 +59,7 @@ func (p ResetPolicy) String() string {
 // ParseResetPolicy reads a value of auto.offset.reset: earliest, latest, none, nearest, or by_duration: and a duration
 // of ISO 8601 that is not negative, such as by_duration:P7D.
 func ParseResetPolicy(text string) (ResetPolicy, error) {
-	for _, p := range []ResetPolicy{Earliest, Latest, None, Nearest} {
+	for _, p := range []ResetPolicy{ResetEarliest, ResetLatest, ResetNone, ResetNearest} {
 		if text == p.String() {
 			return p, nil
 		}
@@ -72,7 +72,7 @@ func ParseResetPolicy(text string) (ResetPolicy, error) {
 	if err != nil {
 		return ResetPolicy{}, fmt.Errorf("consumer: auto.offset.reset=%s: %w", text, err)
 	}
-	return ByDuration(d), nil
+	return ResetByDuration(d), nil
 }
 
 func isoDuration(d time.Duration) string {

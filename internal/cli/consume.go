@@ -90,11 +90,11 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	shared.MaxPollRecords, shared.DisableAutoCommit, shared.Logger = 5000, true, slog.New(slog.DiscardHandler)
 	switch at.kind {
 	case fromEarliest:
-		shared.Reset = consumer.Earliest
+		shared.Reset = consumer.ResetEarliest
 	case fromLatest:
-		shared.Reset = consumer.Latest
+		shared.Reset = consumer.ResetLatest
 	default:
-		shared.Reset = consumer.None // mend goes where it says
+		shared.Reset = consumer.ResetNone // mend goes where it says
 	}
 	switch o.isolation {
 	case "read_committed":

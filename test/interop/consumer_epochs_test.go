@@ -91,9 +91,9 @@ type fork struct {
 }
 
 var forks = []fork{
-	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) { s.goesOn(a, 1000, "") }},
-	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.Latest, func(s *stage, a *assigned) { s.goesOn(a, 900, consumer.CauseTruncated) }},
-	{"E093_is_an_error_without_a_policy", 900, 0, 100, consumer.None, func(s *stage, a *assigned) {
+	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) { s.goesOn(a, 1000, "") }},
+	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) { s.goesOn(a, 900, consumer.CauseTruncated) }},
+	{"E093_is_an_error_without_a_policy", 900, 0, 100, consumer.ResetNone, func(s *stage, a *assigned) {
 		var cut *consumer.LogTruncationError
 		_, err := a.Poll(s.patient())
 		s.must(unless(errors.As(err, &cut), err))
@@ -101,33 +101,33 @@ var forks = []fork{
 		r, _ := s.readTo(a, 0)
 		s.must(unless(r.Offset == 900, r))
 	}},
-	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.Latest, func(s *stage, a *assigned) {
+	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.goesOn(a, 650, consumer.CauseTruncated)
-		_, resets := s.goesOn(s.assign(a.at.Topic, consumer.Latest), 700, consumer.CauseTruncated)
+		_, resets := s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 700, consumer.CauseTruncated)
 		s.must(unless(resets[0].AtMost, resets))
 	}},
-	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.Latest, func(s *stage, a *assigned) {
+	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.goesOn(a, 50, consumer.CauseTruncated)
-		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 100, consumer.CauseHistoryDiffers)
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 100, consumer.CauseHistoryDiffers)
 	}},
-	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) {
+	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
 		r, _ := s.goesOn(a, 1000, "")
 		current, _ := r.LeaderEpoch.Get()
 		s.commit(a.at.Topic, a.at.Topic, 1000, current-1)
-		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 1000, "")
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
 	}},
-	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.Latest, func(s *stage, a *assigned) {
+	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.deleteBelow(a.at.Topic, 0, 1000)
-		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 1000, "")
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
 		s.deleteBelow(a.at.Topic, 0, 1200)
-		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 1200, consumer.CauseBelowLogStart)
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
 	}},
-	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.Latest, func(s *stage, a *assigned) {
-		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 500, consumer.CauseTruncated)
+	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.ResetLatest, func(s *stage, a *assigned) {
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 500, consumer.CauseTruncated)
 		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
-		s.goesOn(s.assign(a.at.Topic, consumer.Earliest), 0, consumer.CauseAboveLogEnd)
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 0, consumer.CauseAboveLogEnd)
 	}},
-	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.Earliest, func(s *stage, a *assigned) {
+	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.ResetEarliest, func(s *stage, a *assigned) {
 		r, resets := s.goesOn(a, 90, consumer.CauseTruncated)
 		from, _ := resets[0].From.Get()
 		was, _ := from.Epoch.Get()
@@ -136,11 +136,11 @@ var forks = []fork{
 		s.says("group explain "+a.at.Topic, "the log differs from 90 on")
 		s.says("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
 	}},
-	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.Latest, func(s *stage, a *assigned) {
-		r, _ := s.goesOn(s.assign(a.at.Topic, consumer.Latest), 900, consumer.CauseTruncated)
+	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) {
+		r, _ := s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 900, consumer.CauseTruncated)
 		current, _ := r.LeaderEpoch.Get()
 		s.commit(a.at.Topic, a.at.Topic, 1000, current)
-		s.goesOn(s.assign(a.at.Topic, consumer.Latest), 1000, "")
+		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
 	}},
 }
 
@@ -150,7 +150,7 @@ var unforked = map[string]func(s *stage, topic string){
 		s.commit(topic, topic, 1000, 0)
 		s.write(topic, 0, 600)
 		s.deleteBelow(topic, 0, 1500)
-		s.goesOn(s.assign(topic, consumer.Earliest), 1500, consumer.CauseBelowLogStart)
+		s.goesOn(s.assign(topic, consumer.ResetEarliest), 1500, consumer.CauseBelowLogStart)
 	},
 	"E101_by_duration_goes_by_the_clients_clock": func(s *stage, topic string) {
 		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0] // behind, half an hour looks like more than one
@@ -158,17 +158,17 @@ var unforked = map[string]func(s *stage, topic string){
 		s.write(topic, 0, 1)
 		s.skew += 30 * time.Minute
 		s.write(topic, 0, 1)
-		s.goesOn(s.assign(topic, consumer.ByDuration(time.Hour)), want, consumer.CauseNoCommit)
+		s.goesOn(s.assign(topic, consumer.ResetByDuration(time.Hour)), want, consumer.CauseNoCommit)
 	},
 	"E102_a_new_topic_id_is_believed": func(s *stage, topic string) {
-		a := s.assign(topic, consumer.Earliest)
+		a := s.assign(topic, consumer.ResetEarliest)
 		s.readTo(a, 999)
 		s.recreate(topic)
 		s.write(topic, 0, 1100)
 		s.goesOn(a, 0, consumer.CauseTopicRecreated)
 	},
 	"E105_a_commit_before_any_record_has_an_epoch": func(s *stage, topic string) {
-		a := s.assign(topic, consumer.Latest)
+		a := s.assign(topic, consumer.ResetLatest)
 		at, err := a.Position(s.patient(), a.at)
 		s.must(err)
 		s.must(a.CommitPositions(s.patient(), map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))

@@ -83,16 +83,16 @@ var throughRelay = map[string]func(s *stage, topic string){
 				req.Topics[0].Partitions[0].LeaderEpoch = 1000
 			}
 		})
-		s.goesOn(s.assign(topic, consumer.Earliest, unknown), 0, consumer.CauseTruncated)
+		s.goesOn(s.assign(topic, consumer.ResetEarliest, unknown), 0, consumer.CauseTruncated)
 		var cut *consumer.LogTruncationError
-		_, err := s.assign(topic, consumer.None, unknown).Poll(s.patient())
+		_, err := s.assign(topic, consumer.ResetNone, unknown).Poll(s.patient())
 		s.must(unless(errors.As(err, &cut), err))
 		_, known := cut.Divergent.Get()
 		s.must(unless(!known, cut))
 	},
 	"E097_refused_questions_are_asked_again": func(s *stage, topic string) {
 		var asked atomic.Int32
-		s.goesOn(s.assign(topic, consumer.Earliest, s.relayed(func(m any) {
+		s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 			if resp, ok := m.(*kmsg.OffsetForLeaderEpochResponse); ok {
 				if n, p := asked.Add(1), &resp.Topics[0].Partitions[0]; n <= 4 {
 					p.ErrorCode, p.LeaderEpoch, p.EndOffset = []int16{74, 75, 6, 78}[n-1], -1, -1
@@ -102,7 +102,7 @@ var throughRelay = map[string]func(s *stage, topic string){
 		s.must(unless(asked.Load() > 4, "it read before a question was answered"))
 	},
 	"E098_brokers_that_cannot_check": func(s *stage, topic string) {
-		s.goesOn(s.assign(topic, consumer.Earliest, s.relayed(func(m any) {
+		s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 			switch m := m.(type) {
 			case *kmsg.ApiVersionsResponse:
 				for i, api := range m.ApiKeys {
@@ -123,7 +123,7 @@ var throughRelay = map[string]func(s *stage, topic string){
 func (s *stage) outOfRangeOnce(topic string, atFollower bool) {
 	var recommend, refused atomic.Bool
 	recommend.Store(atFollower)
-	s.goesOn(s.assign(topic, consumer.Earliest, s.relayed(func(m any) {
+	s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 		switch m := m.(type) {
 		case *kmsg.FetchRequest:
 			m.SessionEpoch = -1 // a session would remember the wrong offset

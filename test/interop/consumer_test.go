@@ -143,7 +143,7 @@ func TestConsumerPackage(t *testing.T) {
 	t.Run("groups", func(t *testing.T) {
 		for _, o := range []consumer.Options{
 			{Protocol: consumer.Classic},
-			{Protocol: consumer.Classic, Assignors: []consumer.Assignor{consumer.CooperativeSticky}},
+			{Protocol: consumer.Classic, Assignors: []consumer.Assignor{consumer.CooperativeStickyAssignor}},
 			{Protocol: consumer.ConsumerProtocol},
 			{Protocol: consumer.ConsumerProtocol, RemoteAssignor: "range"},
 		} {
@@ -154,7 +154,7 @@ func TestConsumerPackage(t *testing.T) {
 				}
 				topic := fmt.Sprintf("pkg-%s-%d%s", o.Protocol, len(o.Assignors), o.RemoteAssignor)
 				p.topic(topic, 4)
-				o.GroupID, o.Topics, o.Reset, o.HeartbeatInterval = topic, []string{topic}, consumer.Earliest, 200*time.Millisecond
+				o.GroupID, o.Topics, o.Reset, o.HeartbeatInterval = topic, []string{topic}, consumer.ResetEarliest, 200*time.Millisecond
 				var seen sync.Map
 				all := func(n int) func() bool {
 					return func() bool {
@@ -201,7 +201,7 @@ func TestConsumerPackage(t *testing.T) {
 			p.produce(topic, 1, 0, 100)
 			tp := consumer.TopicPartition{Topic: topic}
 			var events []consumer.ResetEvent
-			o := consumer.Options{GroupID: topic, Reset: consumer.Earliest, CheckOnFetch: check, DisableAutoCommit: true, MetadataMaxAge: time.Second, OnReset: func(ev consumer.ResetEvent) { events = append(events, ev) }}
+			o := consumer.Options{GroupID: topic, Reset: consumer.ResetEarliest, CheckOnFetch: check, DisableAutoCommit: true, MetadataMaxAge: time.Second, OnReset: func(ev consumer.ResetEvent) { events = append(events, ev) }}
 			c := p.open(o)
 			if err := c.Assign(tp); err != nil {
 				t.Fatal(err)
@@ -265,7 +265,7 @@ func TestConsumerPackage(t *testing.T) {
 		p.topic("pkg-none", 1)
 		p.produce("pkg-none", 1, 0, 10)
 		tp := consumer.TopicPartition{Topic: "pkg-none"}
-		c := p.open(consumer.Options{Reset: consumer.None})
+		c := p.open(consumer.Options{Reset: consumer.ResetNone})
 		defer p.close(c)
 		if err := c.Assign(tp); err != nil {
 			t.Fatal(err)

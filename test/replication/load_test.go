@@ -77,7 +77,7 @@ func (l *load) startWriter(prefix string) {
 func (l *load) startReader(group string) {
 	seen, next, rebalanced := map[int64]string{}, int64(0), false
 	l.seen = append(l.seen, seen)
-	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.Earliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
+	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.ResetEarliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
 		OnReset: func(e consumer.ResetEvent) {
 			if e.Cause != consumer.CauseNoCommit {
 				l.t.Errorf("reader %q: %v", group, e)
