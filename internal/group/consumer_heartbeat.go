@@ -215,6 +215,9 @@ func (b *beat) findMember() error {
 	case instance:
 		known, ok = g.members.Get(owner)
 		if g.currentOf(owner).Epoch != leavesForAWhile && known.Classic == nil {
+			if owner == b.id {
+				break // the same process rejoins, after it was fenced or its join response was lost
+			}
 			return ErrUnreleasedInstanceID
 		}
 		b.replaced = owner
