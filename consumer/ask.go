@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -53,6 +54,9 @@ func (c *Consumer) errands(now time.Time) (next time.Time) {
 		if p.m.outdated() {
 			c.refreshing.wanted = true
 		}
+		if p.m.leader.node < 0 && !p.paused {
+			c.follow(p, effects{raise: p.m.unavailable(c.noLeaderCause(p), now)})
+		}
 		q, ok, until := p.m.want(now)
 		at(until)
 		if !ok {
@@ -70,7 +74,7 @@ func (c *Consumer) errands(now time.Time) (next time.Time) {
 	if topics, all, wanted := c.wantedTopics(); wanted {
 		if due := c.refreshing.due(&c.o); !due.IsZero() && !due.After(now) {
 			c.refreshing.flying, c.refreshing.wanted = true, false
-			c.wg.Go(func() { c.refresh(c.ctx, topics, all) })
+			c.wg.Go(func() { c.refresh(c.ctx, sortedSet(topics), all) })
 		} else {
 			at(due)
 		}
@@ -79,27 +83,15 @@ func (c *Consumer) errands(now time.Time) (next time.Time) {
 	return next
 }
 
-// wantedTopics is the topics of which the leaders matter.
+// wantedTopics returns the topics whose metadata is needed. all is set for a pattern subscription.
 func (c *Consumer) wantedTopics() (topics []string, all, wanted bool) {
-	if c.subscription.pattern != nil {
-		return nil, true, c.group.started
-	}
-	seen := map[string]bool{}
-	add := func(topic string) {
-		if !seen[topic] {
-			seen[topic] = true
-			topics = append(topics, topic)
-		}
-	}
 	if c.group != nil && c.group.started {
-		for _, topic := range c.subscription.topics {
-			add(topic)
-		}
+		topics, all = slices.Concat(c.subscription.topics, c.group.watched), c.subscription.pattern != nil
 	}
 	for tp := range c.parts {
-		add(tp.Topic)
+		topics = append(topics, tp.Topic)
 	}
-	return topics, false, len(topics) > 0
+	return topics, all, all || len(topics) > 0
 }
 
 // run asks questions of one kind at one node and takes the answers.

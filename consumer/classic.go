@@ -15,6 +15,8 @@ import (
 // classic is the group protocol in which a member shares out the partitions: JoinGroup, SyncGroup, Heartbeat.
 type classic struct {
 	generation int32
+	topics     []string         // the subscription in the last JoinGroup request
+	counts     map[string]int32 // partition counts of group.watched at the last rebalance
 }
 
 // cooperative says that all assignors move partitions only after they were given back, so that those that stay are read on.
@@ -38,11 +40,11 @@ func (p *classic) live(g *group) error {
 	g.c.mu.Lock()
 	g.c.member = &membership{id: g.id, generation: p.generation, instance: g.instance}
 	g.c.mu.Unlock()
-	g.gone = false
+	g.gone, g.outage = false, outage{}
 	g.last = assigned
 	partitions := flatten(assigned)
 	given := without(g.c.Assignment(), partitions)
-	if !g.revoke(given) || g.gone || !g.assign(partitions) || g.gone {
+	if !g.revoke(given) || g.gone || !g.assign(partitions, nil) || g.gone {
 		return nil
 	}
 	if len(given) > 0 {
@@ -53,8 +55,9 @@ func (p *classic) live(g *group) error {
 
 // join asks to be in the next generation.
 func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
+	p.topics = g.topics()
+	p.watch(g, p.topics)
 	for {
-		topics, counts := g.topics()
 		req := kmsg.NewPtrJoinGroupRequest()
 		req.Group, req.MemberID, req.InstanceID, req.ProtocolType = g.c.o.GroupID, g.id, g.instance, "consumer"
 		req.SessionTimeoutMillis = int32(g.c.o.SessionTimeout.Milliseconds())
@@ -66,7 +69,7 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 		for _, a := range g.c.o.Assignors {
 			proto := kmsg.NewJoinGroupRequestProtocol()
 			proto.Name = string(a)
-			proto.Metadata = balancers[a].JoinGroupMetadata(slices.Clone(topics), cloneOwned(current), p.generation)
+			proto.Metadata = balancers[a].JoinGroupMetadata(slices.Clone(p.topics), cloneOwned(current), p.generation)
 			req.Protocols = append(req.Protocols, proto)
 		}
 		resp, err := req.RequestWith(g.ctx, g.c.client)
@@ -76,7 +79,6 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 		switch resp.ErrorCode {
 		case codeNone:
 			g.id, p.generation = resp.MemberID, resp.Generation
-			g.leads, g.counts = resp.LeaderID == resp.MemberID, counts
 			return resp, nil
 		case codeMemberIDRequired:
 			g.id = resp.MemberID
@@ -87,7 +89,7 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			g.forsake(codeError(resp.ErrorCode))
 			return nil, &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
 		default:
-			if retriable(resp.ErrorCode) {
+			if retriable(resp.ErrorCode) || resp.ErrorCode == codeRebalanceInProgress {
 				return nil, codeError(resp.ErrorCode)
 			}
 			return nil, &GroupError{g.c.o.GroupID, "join", codeError(resp.ErrorCode)}
@@ -119,7 +121,7 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	if balancer == nil {
 		return nil, &GroupError{g.c.o.GroupID, "join", fmt.Errorf("the group chose %q, which this member did not name", name)}
 	}
-	if g.leads && !joined.SkipAssignment {
+	if joined.LeaderID == joined.MemberID {
 		shares, err := p.share(g, balancer, joined)
 		if err != nil {
 			return nil, err
@@ -148,7 +150,7 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	return nil, &GroupError{g.c.o.GroupID, "sync", codeError(resp.ErrorCode)}
 }
 
-// share gives each member its partitions.
+// share computes the group's assignment. The leader watches the topics of all members from then on.
 func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members := joined.Members
 	slices.SortFunc(members, func(a, b kmsg.JoinGroupResponseMember) int {
@@ -166,11 +168,11 @@ func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinG
 	if err != nil {
 		return nil, &GroupError{g.c.o.GroupID, "share out", err}
 	}
-	names := slices.Sorted(maps.Keys(topics))
-	counts, err := g.c.partitionCounts(g.ctx, names)
-	if err != nil {
-		return nil, err
+	p.watch(g, slices.Collect(maps.Keys(topics)))
+	if joined.SkipAssignment {
+		return nil, p.resume(g)
 	}
+	counts := maps.Clone(p.counts)
 	var plan kgo.IntoSyncAssignment
 	if b, ok := shares.(kgo.GroupMemberBalancerOrError); ok {
 		if plan, err = b.BalanceOrError(counts); err != nil {
@@ -182,49 +184,62 @@ func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinG
 	return plan.IntoSyncAssignment(), nil
 }
 
-// partitionCounts asks how many partitions topics have; those that do not exist are left out.
-func (c *Consumer) partitionCounts(ctx context.Context, topics []string) (map[string]int32, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{}
-	for _, name := range topics {
-		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = kmsg.StringPtr(name)
-		req.Topics = append(req.Topics, t)
-	}
-	req.AllowAutoTopicCreation = c.o.AllowAutoCreateTopics
-	resp, err := req.RequestWith(ctx, c.client)
+// resume is called for a restarted static leader, which must keep the existing assignment (KIP-814). It replaces
+// p.counts with the counts in that assignment, so that partitions added during the restart trigger a rebalance.
+func (p *classic) resume(g *group) error {
+	req := kmsg.NewPtrDescribeGroupsRequest()
+	req.Groups = []string{g.c.o.GroupID}
+	resp, err := req.RequestWith(g.ctx, g.c.client)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	counts := map[string]int32{}
-	for _, t := range resp.Topics {
-		if t.Topic != nil && t.ErrorCode == codeNone {
-			counts[*t.Topic] = int32(len(t.Partitions))
+	clear(p.counts)
+	for _, described := range resp.Groups {
+		for _, m := range described.Members {
+			assigned, _ := kgo.ParseConsumerSyncAssignment(m.MemberAssignment) // unreadable: causes a rebalance
+			for topic, partitions := range assigned {
+				for range partitions {
+					p.counts[topic]++
+				}
+			}
 		}
 	}
+	return nil
+}
+
+// watch records the current partition counts of topics and includes them in metadata refreshes. If metadata does not
+// arrive promptly the cached counts are used, and a later refresh that differs triggers another rebalance.
+func (p *classic) watch(g *group, topics []string) {
+	c := g.c
+	ctx, cancel := context.WithTimeout(g.ctx, c.o.SessionTimeout/3)
+	defer cancel()
+	_, err := c.loadMetadata(ctx, topics, false)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cluster.update(resp)
-	c.subscription.update(&c.cluster)
-	return counts, nil
+	g.watched, p.counts = topics, c.cluster.partitionCounts(topics)
+	if err != nil || len(p.counts) < len(topics) {
+		c.refreshing.wanted = true
+		c.tick()
+	}
+}
+
+// outdated reports whether the subscription or a watched partition count has changed since the last rebalance.
+func (p *classic) outdated(g *group) bool {
+	c := g.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !slices.Equal(p.topics, c.subscription.topics) || !maps.Equal(p.counts, c.cluster.partitionCounts(g.watched))
 }
 
 // beatUntil sends heartbeats until there is a reason to join again.
 func (p *classic) beatUntil(g *group) error {
 	beat := time.NewTicker(g.c.o.HeartbeatInterval)
 	defer beat.Stop()
-	if topics, counts := g.topics(); g.leads && !maps.Equal(counts, g.counts) && len(topics) > 0 {
-		g.counts = counts // partitionCounts has just learned them, and they were shared out
-	}
-	for {
+	for !p.outdated(g) {
 		select {
 		case <-g.ctx.Done():
 			return g.ctx.Err()
 		case <-g.wake:
-			_, counts := g.topics()
-			if (g.leads || g.c.subscription.pattern != nil) && !maps.Equal(counts, g.counts) {
-				return errRejoin
-			}
 		case <-beat.C:
 			if g.late() {
 				g.abandon()
@@ -235,6 +250,7 @@ func (p *classic) beatUntil(g *group) error {
 			}
 		}
 	}
+	return errRejoin
 }
 
 func (p *classic) heartbeat(g *group) error {
@@ -243,9 +259,14 @@ func (p *classic) heartbeat(g *group) error {
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.SessionTimeout)
 	defer cancel()
 	resp, err := req.RequestWith(ctx, g.c.client)
-	if err != nil {
-		return nil // the next one may be heard; if none is, the coordinator will say so
+	if err == nil && retriable(resp.ErrorCode) {
+		err = codeError(resp.ErrorCode)
 	}
+	if err != nil {
+		g.retrying(err)
+		return nil
+	}
+	g.outage = outage{}
 	switch resp.ErrorCode {
 	case codeNone:
 		return nil
@@ -258,9 +279,6 @@ func (p *classic) heartbeat(g *group) error {
 	case codeFencedInstanceID:
 		g.forsake(codeError(resp.ErrorCode))
 		return &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
-	}
-	if retriable(resp.ErrorCode) {
-		return nil
 	}
 	return &GroupError{g.c.o.GroupID, "heartbeat", codeError(resp.ErrorCode)}
 }

@@ -11,7 +11,9 @@ const (
 	codeNone                    int16 = 0
 	codeOffsetOutOfRange        int16 = 1
 	codeCorruptMessage          int16 = 2
-	codeUnknownLeaderEpoch      int16 = 75
+	codeLeaderNotAvailable      int16 = 5
+	codeNetworkException        int16 = 13
+	codeUnknownTopicID          int16 = 100
 	codeFetchSessionNotFound    int16 = 70
 	codeInvalidFetchSession     int16 = 71
 	codeFetchSessionTopicID     int16 = 106

@@ -32,49 +32,89 @@ const consumedMark = "epoch=consumed"
 
 var errNoAnswer = errors.New("consumer: the answer lacks a partition that was asked for")
 
-// offset is what is committed for a partition.
+// commitEntry is the commit of one partition.
 type commitEntry struct {
-	Position
+	boundPosition
 	metadata string
+	p        *partition // the assignment under which it was prepared
+	sequence uint64
+	stale    bool // the position belongs to a log that no longer exists
 }
 
-// Commit commits the positions of all assigned partitions, each with its epoch: of everything that a loop over a Fetch
-// has taken. Partitions whose position is being looked up or checked are left out, and so is what is committed already, unless
-// a text is to go with it.
+// topicKey identifies a topic in OffsetCommit and OffsetFetch.
+type topicKey struct {
+	name string
+	id   [16]byte
+}
+
+// topicIDVersion is the first version of OffsetCommit and OffsetFetch that identifies topics by ID.
+const topicIDVersion = 10
+
+// partitionKey identifies a partition in a response.
+type partitionKey struct {
+	topicKey
+	partition int32
+}
+
+// in returns the key of a partition in a response of the given version, which has either names or IDs.
+func (t topicKey) in(version int16, partition int32) partitionKey {
+	if version >= topicIDVersion {
+		return partitionKey{topicKey{id: t.id}, partition}
+	}
+	return partitionKey{topicKey{name: t.name}, partition}
+}
+
+// Commit commits the positions of all assigned partitions with their epochs, which covers every record taken from a
+// Fetch. It omits partitions without a position and, without WithMetadata, positions that are already committed.
 func (c *Consumer) Commit(ctx context.Context, opts ...CommitOption) error {
-	var o commitOptions
-	for _, opt := range opts {
-		opt(&o)
-	}
-	c.mu.Lock()
-	c.settle()
-	positions := map[TopicPartition]Position{}
-	for tp, p := range c.parts {
-		if p.m.usable() && (p.m.committed != Known(p.m.pos) || o.metadata.known) {
-			positions[tp] = p.m.pos
+	return c.commit(ctx, opts, func(o commitOptions, positions map[TopicPartition]boundPosition) {
+		for tp, p := range c.parts {
+			if p.m.committable() && (p.m.committed != Known(p.m.pos) || o.metadata.known) {
+				positions[tp] = boundPosition{p.m.pos, p.m.id}
+			}
 		}
-	}
-	c.mu.Unlock()
-	return c.CommitPositions(ctx, positions, opts...)
+	})
 }
 
-// CommitRecords commits records as consumed: of each partition up to and including the last one given.
+// CommitRecords commits, for each partition, the position after the newest of the given records. Errors are those of
+// CommitPositions; a record of a deleted topic fails with ErrStalePosition.
 func (c *Consumer) CommitRecords(ctx context.Context, records ...*Record) error {
-	positions := map[TopicPartition]Position{}
-	for _, r := range records {
-		tp := r.TopicPartition()
-		if old, ok := positions[tp]; !ok || r.Offset >= old.Offset {
-			positions[tp] = r.Next()
+	return c.commit(ctx, nil, func(_ commitOptions, positions map[TopicPartition]boundPosition) {
+		for _, r := range records {
+			old, ok := positions[r.TopicPartition()]
+			// After a truncation the newer record has the higher epoch, but may have the lower offset.
+			newer := r.Offset >= old.Offset
+			if differentTopics(r.topicID, old.id) {
+				newer = !c.cluster.retired[r.topicID]
+			} else if r.LeaderEpoch.known && old.Epoch.known && r.LeaderEpoch != old.Epoch {
+				newer = r.LeaderEpoch.value > old.Epoch.value
+			}
+			if !ok || newer {
+				positions[r.TopicPartition()] = boundPosition{r.Next(), r.topicID}
+			}
 		}
-	}
-	return c.CommitPositions(ctx, positions)
+	})
 }
 
 // CommitPositions commits positions of partitions that are assigned to this consumer; if one is not, the error is a
 // NotAssignedError and nothing is sent. A position without an epoch gets that of the record before it, if it was consumed
 // since the assignment; otherwise the error is a NoEpochError, unless WithoutEpoch is given. A refusal by the coordinator
 // is a CommitError.
+//
+// A Position does not identify its topic. Once this consumer has seen a topic recreated or restored, a position beyond
+// the current one therefore fails with ErrStalePosition; call Seek first to skip records deliberately.
 func (c *Consumer) CommitPositions(ctx context.Context, positions map[TopicPartition]Position, opts ...CommitOption) error {
+	return c.commit(ctx, opts, func(_ commitOptions, bound map[TopicPartition]boundPosition) {
+		for tp, pos := range positions {
+			bound[tp] = boundPosition{Position: pos}
+		}
+	})
+}
+
+// commit commits the positions that choose adds to its map. choose is called with c.mu held.
+func (c *Consumer) commit(
+	ctx context.Context, opts []CommitOption, choose func(commitOptions, map[TopicPartition]boundPosition),
+) error {
 	if c.o.GroupID == "" {
 		return errors.New("consumer: a commit needs a group.id")
 	}
@@ -83,6 +123,9 @@ func (c *Consumer) CommitPositions(ctx context.Context, positions map[TopicParti
 		opt(&o)
 	}
 	c.mu.Lock()
+	c.settle()
+	positions := map[TopicPartition]boundPosition{}
+	choose(o, positions)
 	entries, err := c.prepare(positions, o)
 	c.mu.Unlock()
 	if err != nil {
@@ -91,9 +134,11 @@ func (c *Consumer) CommitPositions(ctx context.Context, positions map[TopicParti
 	return c.send(ctx, entries)
 }
 
-// prepare makes what is sent of positions.
-func (c *Consumer) prepare(positions map[TopicPartition]Position, o commitOptions) (map[TopicPartition]commitEntry, error) {
-	c.settle()
+// prepare validates positions and completes them with epoch, topic ID and metadata.
+func (c *Consumer) prepare(
+	positions map[TopicPartition]boundPosition, o commitOptions,
+) (map[TopicPartition]commitEntry, error) {
+	c.commits++
 	entries := map[TopicPartition]commitEntry{}
 	var foreign, epochless []TopicPartition
 	for _, tp := range sortedKeys(positions) {
@@ -114,7 +159,10 @@ func (c *Consumer) prepare(positions map[TopicPartition]Position, o commitOption
 		if !to.Epoch.known && !(p.m.known && p.m.has && to.Offset <= p.m.pos.Offset && !p.m.pos.Epoch.known) {
 			epochless = append(epochless, tp)
 		}
-		e := commitEntry{Position: to}
+		e := commitEntry{boundPosition: to, p: p, sequence: c.commits}
+		fill(&e.id, p.m.id)
+		valid := p.m.committable() || p.m.state == awaitValidation && !p.m.rollback.known
+		e.stale = c.cluster.rewritten[tp.Topic] && (!valid || to.Offset > p.m.pos.Offset)
 		if text, ok := o.metadata.Get(); ok {
 			e.metadata = text
 		} else if consumed {
@@ -129,6 +177,7 @@ func (c *Consumer) prepare(positions map[TopicPartition]Position, o commitOption
 		return nil, &NoEpochError{epochless}
 	}
 	for tp, e := range entries {
+		e.p.m.committed = Optional[Position]{} // unknown until the coordinator responds
 		if e.Epoch.known {
 			continue
 		}
@@ -144,10 +193,11 @@ func (c *Consumer) prepare(positions map[TopicPartition]Position, o commitOption
 // prepareConsumed makes what an automatic commit sends: what was consumed, where that has an epoch.
 func (c *Consumer) prepareConsumed(only ...TopicPartition) map[TopicPartition]commitEntry {
 	c.settle()
-	positions := map[TopicPartition]Position{}
+	positions := map[TopicPartition]boundPosition{}
 	consider := func(tp TopicPartition) {
-		if p := c.parts[tp]; p != nil && p.m.usable() && p.m.committed != Known(p.m.pos) && (p.m.pos.Epoch.known || p.m.known) {
-			positions[tp] = p.m.pos
+		p := c.parts[tp]
+		if p != nil && p.m.committable() && p.m.committed != Known(p.m.pos) && (p.m.pos.Epoch.known || p.m.known) {
+			positions[tp] = boundPosition{p.m.pos, p.m.id}
 		}
 	}
 	if len(only) > 0 {
@@ -166,25 +216,37 @@ func (c *Consumer) prepareConsumed(only ...TopicPartition) map[TopicPartition]co
 	return entries
 }
 
-// commitConsumed commits what was consumed and waits for it.
-func (c *Consumer) commitConsumed(ctx context.Context, only ...TopicPartition) error {
+// commitConsumed commits the consumed positions and waits for the result.
+func (c *Consumer) commitConsumed(ctx context.Context) error {
 	c.mu.Lock()
-	entries := c.prepareConsumed(only...)
+	entries := c.prepareConsumed()
 	c.mu.Unlock()
-	return c.send(ctx, entries)
+	return ignoreStale(c.send(ctx, entries))
+}
+
+// ignoreStale removes ErrStalePosition from the result of an automatic commit: a deleted topic needs no commit.
+func ignoreStale(err error) error {
+	if e, ok := errors.AsType[*CommitError](err); ok {
+		maps.DeleteFunc(e.Failed, func(_ TopicPartition, err error) bool { return errors.Is(err, ErrStalePosition) })
+		if len(e.Failed) == 0 {
+			return nil
+		}
+	}
+	return err
 }
 
 // autoCommit is the automatic commit of a Poll, beside it.
 func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
-	if err := c.send(c.ctx, entries); err != nil && c.ctx.Err() == nil {
+	if err := ignoreStale(c.send(c.ctx, entries)); err != nil && c.ctx.Err() == nil {
 		c.log.Warn("automatic commit failed", "group", c.o.GroupID, "error", err)
 	}
 	c.mu.Lock()
 	c.committing = false
 	c.mu.Unlock()
+	signal(c.ready) // a waiting Poll schedules the next commit
 }
 
-// send commits, and tries again what may succeed later, for as long as ctx lets it and at most twice request.timeout.ms.
+// send commits entries, retrying retriable failures until ctx ends or for twice request.timeout.ms.
 func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEntry) error {
 	if len(entries) == 0 {
 		return nil
@@ -199,9 +261,11 @@ func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEn
 	}
 	entries = maps.Clone(entries)
 	fatal := map[TopicPartition]error{}
+	var codes map[TopicPartition]int16
 	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
-		codes, err := c.sendOnce(ctx, entries)
-		if err != nil {
+		c.verifyTopics(ctx, entries, codes)
+		var err error
+		if codes, err = c.sendOnce(ctx, entries, fatal); err != nil {
 			return err
 		}
 		again := map[TopicPartition]error{}
@@ -233,25 +297,82 @@ func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEn
 	}
 }
 
-func (c *Consumer) sendOnce(ctx context.Context, entries map[TopicPartition]commitEntry) (map[TopicPartition]int16, error) {
+// verifyTopics refreshes metadata before a commit attempt if the coordinator may not check topic IDs, an ID is missing,
+// or the previous attempt (codes) reported an unknown topic. It marks the entries of deleted topics as stale.
+func (c *Consumer) verifyTopics(
+	ctx context.Context, entries map[TopicPartition]commitEntry, codes map[TopicPartition]int16,
+) {
+	rejected := func(tp TopicPartition) bool {
+		return codes[tp] == codeUnknownTopicID || codes[tp] == codeUnknownTopicOrPartition
+	}
+	var topics []string
+	c.mu.Lock()
+	for tp, e := range entries {
+		if !c.commitsByID || e.id == [16]byte{} || rejected(tp) {
+			topics = append(topics, tp.Topic)
+		}
+	}
+	c.mu.Unlock()
+	if len(topics) == 0 {
+		return
+	}
+	resp, err := c.loadMetadata(ctx, topics, false)
+	if err != nil {
+		return // the commit request reports connection failures
+	}
+	for _, t := range resp.Topics {
+		for tp, e := range entries {
+			if t.Topic != nil && *t.Topic == tp.Topic {
+				fill(&e.id, t.TopicID)
+				e.stale = e.stale || rejected(tp) && t.ErrorCode == codeUnknownTopicOrPartition
+				entries[tp] = e
+			}
+		}
+	}
+}
+
+// dropObsolete removes the entries that must no longer be sent, and records in failed those that are errors.
+func (c *Consumer) dropObsolete(entries map[TopicPartition]commitEntry, failed map[TopicPartition]error) {
+	for tp, e := range entries {
+		switch {
+		case e.stale || c.cluster.replaced(tp.Topic, e.id):
+			failed[tp] = ErrStalePosition
+		case e.sequence < e.p.lastCommit: // superseded while it waited
+		case c.group != nil && c.parts[tp] != e.p:
+			failed[tp] = &NotAssignedError{[]TopicPartition{tp}}
+		default:
+			continue
+		}
+		delete(entries, tp)
+	}
+}
+
+// sendOnce sends one OffsetCommit request for the entries that dropObsolete leaves, and returns their error codes.
+func (c *Consumer) sendOnce(
+	ctx context.Context, entries map[TopicPartition]commitEntry, failed map[TopicPartition]error,
+) (map[TopicPartition]int16, error) {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = c.o.GroupID, -1
 	c.mu.Lock()
 	if m := c.member; m != nil {
 		req.Generation, req.MemberID, req.InstanceID = m.generation, m.id, m.instance
 	}
+	c.dropObsolete(entries, failed)
 	c.mu.Unlock()
-	topics := map[string]int{}
+	if len(entries) == 0 {
+		return nil, nil
+	}
+	topics := map[topicKey]int{}
 	for _, tp := range sortedKeys(entries) {
-		i, ok := topics[tp.Topic]
+		e := entries[tp]
+		i, ok := topics[topicKey{tp.Topic, e.id}]
 		if !ok {
 			i = len(req.Topics)
-			topics[tp.Topic] = i
+			topics[topicKey{tp.Topic, e.id}] = i
 			t := kmsg.NewOffsetCommitRequestTopic()
-			t.Topic = tp.Topic
+			t.Topic, t.TopicID = tp.Topic, e.id
 			req.Topics = append(req.Topics, t)
 		}
-		e := entries[tp]
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
 		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = tp.Partition, e.Offset, orMinus(e.Epoch), kmsg.StringPtr(e.metadata)
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
@@ -260,23 +381,39 @@ func (c *Consumer) sendOnce(ctx context.Context, entries map[TopicPartition]comm
 	if err != nil {
 		return nil, &GroupError{c.o.GroupID, "commit", err}
 	}
+	return c.applyCommit(entries, resp), nil
+}
+
+// applyCommit records the successful commits of a response and returns the error code of each entry in it.
+func (c *Consumer) applyCommit(
+	entries map[TopicPartition]commitEntry, resp *kmsg.OffsetCommitResponse,
+) map[TopicPartition]int16 {
+	results := map[partitionKey]int16{}
+	for _, t := range resp.Topics {
+		for _, r := range t.Partitions {
+			results[topicKey{t.Topic, t.TopicID}.in(resp.Version, r.Partition)] = r.ErrorCode
+		}
+	}
 	codes := map[TopicPartition]int16{}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, t := range resp.Topics {
-		for _, r := range t.Partitions {
-			tp := TopicPartition{t.Topic, r.Partition}
-			codes[tp] = r.ErrorCode
-			if p := c.parts[tp]; p != nil && r.ErrorCode == codeNone {
-				p.m.committed = Known(entries[tp].Position)
-			}
+	c.commitsByID = resp.Version >= topicIDVersion
+	for tp, e := range entries {
+		code, ok := results[topicKey{tp.Topic, e.id}.in(resp.Version, tp.Partition)]
+		if !ok {
+			continue
+		}
+		if codes[tp] = code; code == codeNone && !differentTopics(e.id, e.p.m.id) {
+			e.p.m.committed, e.p.lastCommit = Known(e.Position), e.sequence
 		}
 	}
-	return codes, nil
+	return codes
 }
 
-// fetchCommitted asks the coordinator for committed offsets.
-func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartition) (map[TopicPartition]answer, error) {
+// fetchCommitted sends OffsetFetch for partitions, each under the given topic ID.
+func (c *Consumer) fetchCommitted(
+	ctx context.Context, ids map[TopicPartition][16]byte,
+) (map[TopicPartition]answer, error) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.RequireStable = true
 	g := kmsg.NewOffsetFetchRequestGroup()
@@ -286,56 +423,46 @@ func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartiti
 		g.MemberID, g.MemberEpoch = kmsg.StringPtr(m.id), m.generation
 	}
 	c.mu.Unlock()
-	topics := map[string]int{}
-	for _, tp := range partitions {
-		i, ok := topics[tp.Topic]
+	topics := map[topicKey]int{}
+	for _, tp := range sortedKeys(ids) {
+		i, ok := topics[topicKey{tp.Topic, ids[tp]}]
 		if !ok {
 			i = len(g.Topics)
-			topics[tp.Topic] = i
+			topics[topicKey{tp.Topic, ids[tp]}] = i
 			t := kmsg.NewOffsetFetchRequestGroupTopic()
-			t.Topic = tp.Topic
+			t.Topic, t.TopicID = tp.Topic, ids[tp]
 			g.Topics = append(g.Topics, t)
 		}
 		g.Topics[i].Partitions = append(g.Topics[i].Partitions, tp.Partition)
 	}
-	// The older form, of one group, for brokers that know no other.
-	req.Group = g.Group
-	for _, t := range g.Topics {
-		old := kmsg.NewOffsetFetchRequestTopic()
-		old.Topic, old.Partitions = t.Topic, t.Partitions
-		req.Topics = append(req.Topics, old)
-	}
+	// The client converts to and from the single-group form for older brokers.
 	req.Groups = append(req.Groups, g)
 	resp, err := req.RequestWith(ctx, c.client)
 	if err != nil {
 		return nil, err
 	}
-	answers := map[TopicPartition]answer{}
-	take := func(topic string, partition int32, offset int64, epoch int32, metadata *string, code, top int16) {
-		if top != codeNone {
-			code = top
-		}
-		answers[TopicPartition{topic, partition}] = answer{code: code, offset: offset, epoch: epoch, consumed: metadata != nil && *metadata == consumedMark}
-	}
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			take(t.Topic, p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode, resp.ErrorCode)
-		}
-	}
+	c.mu.Lock()
+	c.commitsByID = resp.Version >= topicIDVersion
+	c.mu.Unlock()
+	results := map[partitionKey]answer{}
 	top := resp.ErrorCode
 	for _, g := range resp.Groups {
-		if g.ErrorCode != codeNone {
-			top = g.ErrorCode
-		}
+		fill(&top, g.ErrorCode)
 		for _, t := range g.Topics {
 			for _, p := range t.Partitions {
-				take(t.Topic, p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode, g.ErrorCode)
+				results[topicKey{t.Topic, t.TopicID}.in(resp.Version, p.Partition)] = answer{
+					code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch,
+					consumed: p.Metadata != nil && *p.Metadata == consumedMark,
+				}
 			}
 		}
 	}
-	if top != codeNone {
-		for _, tp := range partitions {
+	answers := map[TopicPartition]answer{}
+	for tp, id := range ids {
+		if top != codeNone {
 			answers[tp] = answer{code: top}
+		} else if a, ok := results[topicKey{tp.Topic, id}.in(resp.Version, tp.Partition)]; ok {
+			answers[tp] = a
 		}
 	}
 	return answers, nil
@@ -343,11 +470,11 @@ func (c *Consumer) fetchCommitted(ctx context.Context, partitions []TopicPartiti
 
 // askCommitted asks the coordinator for the committed offsets of partitions that begin.
 func (c *Consumer) askCommitted(ctx context.Context, questions []asked) (map[TopicPartition]answer, error) {
-	partitions := make([]TopicPartition, len(questions))
-	for i, a := range questions {
-		partitions[i] = a.p.tp
+	ids := map[TopicPartition][16]byte{}
+	for _, a := range questions {
+		ids[a.p.tp] = a.q.id
 	}
-	answers, err := c.fetchCommitted(ctx, partitions)
+	answers, err := c.fetchCommitted(ctx, ids)
 	for tp, a := range answers {
 		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch || a.code == codeFencedMemberEpoch {
 			a.err = codeError(a.code) // a rebalance is under way, and decides

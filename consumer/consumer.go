@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"regexp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -44,9 +45,9 @@ type Consumer struct {
 	subscription subscription
 	member       *membership
 	group        *group
-	out          *Fetch        // what the last Poll returned
-	changes      chan struct{} // closed when a position may have changed
-	buffered     int64         // bytes that no Poll has returned
+	out          *Fetch                           // what the last Poll returned
+	changes      chan struct{}                    // closed when a position may have changed
+	released     map[TopicPartition]boundPosition // last positions of partitions that are no longer assigned
 	events       []ResetEvent
 	raised       []error
 	stats        Stats
@@ -54,6 +55,9 @@ type Consumer struct {
 	idleSince    time.Time               // since when no Poll runs
 	lastCommit   time.Time
 	committing   bool
+	commits      uint64 // sequence number of the last prepared commit
+	commitsByID  bool   // the coordinator is known to support topic IDs in OffsetCommit
+	failedLast   bool   // no Fetch was returned since the last partition failure
 }
 
 // Stats counts what happened since New.
@@ -87,20 +91,16 @@ func New(o Options) (*Consumer, error) {
 		parts: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{}, versions: map[int32]int16{},
 		warned: map[TopicPartition]bool{}, idleSince: time.Now(), lastCommit: time.Now(),
 		changes: make(chan struct{}), stats: Stats{Resets: map[Cause]int64{}},
+		released: map[TopicPartition]boundPosition{},
 	}
 	c.t = tuning{
 		policy: o.Reset, group: o.GroupID, commits: o.GroupID != "",
 		retryBackoff: o.RetryBackoff, retryBackoffMax: o.RetryBackoffMax, requestTimeout: o.RequestTimeout,
 		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, lastEpoch: o.CheckOnFetch,
 	}
-	c.subscription = subscription{topics: slices.Clone(o.Topics), pattern: o.TopicPattern}
-	// Commits name topics by name, which offsets without topic ids need.
-	versions := kversion.Tip()
-	versions.SetMaxKeyVersion(keyOffsetCommit, 9)
-	versions.SetMaxKeyVersion(keyOffsetFetch, 9)
 	options := []kgo.Opt{
 		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID), kgo.SoftwareNameAndVersion("stele-consumer", "1"),
-		kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
+		kgo.MaxVersions(kversion.Tip()), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
 		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(max(100<<20, o.FetchMaxBytes/2*3)),
 	}
 	if o.TLS != nil {
@@ -117,39 +117,68 @@ func New(o Options) (*Consumer, error) {
 		return nil, err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
-	if c.subscribed() {
-		c.group = newGroup(c)
+	if len(o.Topics) > 0 || o.TopicPattern != nil {
+		c.subscription, c.group = newSubscription(o.Topics, o.TopicPattern), newGroup(c)
 	}
 	c.wg.Go(c.ask)
 	return c, nil
 }
 
-const (
-	keyOffsetCommit = 8
-	keyOffsetFetch  = 9
-	keyOffsetEpoch  = 23
-)
+const keyOffsetEpoch = 23
 
-func (c *Consumer) subscribed() bool { return len(c.o.Topics) > 0 || c.o.TopicPattern != nil }
+// Subscribe replaces the subscription with the given topics, which need not exist yet. The assignment changes in the
+// rebalance that follows. Without topics the consumer stays in the group and gives up all partitions. Subscribe fails
+// without a GroupID, while partitions are set by Assign, and with ErrClosed.
+func (c *Consumer) Subscribe(topics ...string) error {
+	return c.subscribe(newSubscription(topics, nil))
+}
+
+// SubscribePattern is like Subscribe for the topics that match pattern; see Options.TopicPattern.
+func (c *Consumer) SubscribePattern(pattern *regexp.Regexp) error {
+	return c.subscribe(newSubscription(nil, pattern))
+}
+
+var errAssignAndSubscribe = errors.New("consumer: Assign and a subscription exclude each other")
+
+func (c *Consumer) subscribe(s subscription) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.closed:
+		return ErrClosed
+	case c.o.GroupID == "":
+		return errors.New("consumer: a subscription needs a group.id; without a group use Assign")
+	case c.group == nil && len(c.parts) > 0:
+		return errAssignAndSubscribe
+	case c.group == nil:
+		c.group = newGroup(c)
+	}
+	s.update(&c.cluster)
+	c.subscription, c.refreshing.wanted = s, true
+	signal(c.group.wake)
+	signal(c.ready)
+	c.tick()
+	return nil
+}
 
 // Assign sets the partitions to read, each from its committed offset if there is a group and it has one, else by the
 // reset policy, or from where Seek says. Those that stay keep their positions. It is not for a consumer with a
 // subscription.
 func (c *Consumer) Assign(partitions ...TopicPartition) error {
-	if c.subscribed() {
-		return errors.New("consumer: Assign and a subscription exclude each other")
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
 		return ErrClosed
 	}
-	c.own(partitions)
+	if c.group != nil {
+		return errAssignAndSubscribe
+	}
+	c.own(partitions, nil)
 	return nil
 }
 
-// own makes the partitions those of this consumer, and no others.
-func (c *Consumer) own(partitions []TopicPartition) {
+// own replaces the assignment. ids holds the topic IDs of a KIP-848 assignment, and is otherwise nil.
+func (c *Consumer) own(partitions []TopicPartition, ids map[string][16]byte) {
 	c.settle()
 	keep := map[TopicPartition]bool{}
 	for _, tp := range partitions {
@@ -157,13 +186,15 @@ func (c *Consumer) own(partitions []TopicPartition) {
 		if c.parts[tp] != nil {
 			continue
 		}
-		p := &partition{tp: tp, m: newMachine(tp, &c.t)}
+		p := &partition{tp: tp, m: newMachine(tp, &c.t), assignedID: ids[tp.Topic]}
+		p.m.previous = c.released[tp]
+		delete(c.released, tp)
 		c.parts[tp] = p
 		c.turn = append(c.turn, tp)
-		if t := c.cluster.topics[tp.Topic]; t == nil || t.partitions[tp.Partition] == (leaderAndEpoch{}) {
+		c.teach(p)
+		if !p.m.described {
 			c.refreshing.wanted = true
 		}
-		c.teach(p, time.Now())
 	}
 	for tp, p := range c.parts {
 		if !keep[tp] {
@@ -182,7 +213,8 @@ func (c *Consumer) Assignment() []TopicPartition {
 	return sortedKeys(c.parts)
 }
 
-// Pause stops reading partitions; what was fetched of them is kept. Partitions that are not assigned are passed over.
+// Pause excludes partitions from later Polls; buffered records are kept, and a Fetch that was already returned is not
+// affected. Partitions that are not assigned are ignored.
 func (c *Consumer) Pause(partitions ...TopicPartition) { c.pause(true, partitions) }
 
 // Resume goes on with paused partitions.
@@ -193,7 +225,7 @@ func (c *Consumer) pause(paused bool, partitions []TopicPartition) {
 	defer c.mu.Unlock()
 	for _, tp := range partitions {
 		if p := c.parts[tp]; p != nil {
-			p.paused = paused
+			p.paused, p.m.outage = paused, outage{}
 		}
 	}
 	c.tick()
@@ -267,6 +299,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 		return nil
 	}
 	c.settle()
+	c.giveBack()
 	c.closed = true
 	c.mu.Unlock()
 	signal(c.ready)
@@ -282,6 +315,9 @@ func (c *Consumer) Close(ctx context.Context) error {
 	c.cancel()
 	c.wg.Wait()
 	c.client.Close()
+	if !c.polling.Load() {
+		c.deliverEvents() // the final commit may include resets that no Poll has reported
+	}
 	return err
 }
 
@@ -295,7 +331,7 @@ func (c *Consumer) leave(ctx context.Context) (err error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.own(nil)
+	c.own(nil, nil)
 	return err
 }
 
@@ -317,11 +353,17 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// raise makes the next Poll return an error.
+// raise queues an error for Poll, unless an equal one is queued already.
 func (c *Consumer) raise(err error) {
-	c.raised = append(c.raised, err)
+	text := err.Error()
+	if len(c.raised) < maxRaised && !slices.ContainsFunc(c.raised, func(e error) bool { return e.Error() == text }) {
+		c.raised = append(c.raised, err)
+	}
 	signal(c.ready)
 }
+
+// maxRaised bounds the errors queued for Poll. A failure that persists is raised again by its next retry.
+const maxRaised = 64
 
 // follow does what follows from an event of a partition.
 func (c *Consumer) follow(p *partition, eff effects) {
@@ -337,7 +379,9 @@ func (c *Consumer) follow(p *partition, eff effects) {
 	for _, ev := range eff.events {
 		c.stats.Resets[ev.Cause]++
 		c.report(ev)
-		c.events = append(c.events, ev)
+		if c.o.OnReset != nil {
+			c.events = append(c.events, ev)
+		}
 	}
 	if len(eff.events) > 0 || p.m.err != nil {
 		signal(c.ready)

@@ -176,7 +176,8 @@ func TestE096_a_longer_stranger_is_found_out(t *testing.T) {
 }
 
 func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
-	// OffsetForLeaderEpoch answered 74, 75, 6 or 78: no move, metadata is asked for (75: not needed), then the position is checked. A commit meanwhile leaves the partition out.
+	// OffsetForLeaderEpoch answered 74, 75, 6 or 78: no move, metadata is asked for, then the position is checked.
+	// A commit meanwhile stores the consumed position with its epoch.
 	t.Parallel()
 	for _, code := range []int16{74, 75, 6, 78} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
@@ -221,10 +222,10 @@ func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
 				t.Error(err)
 			}
 			s.mu.Lock()
-			if got := s.commits[0]; got.offset != 500 {
+			if got := s.commits[0]; got != (scriptedCommit{1000, 5, consumedMark}) {
 				t.Errorf("committed %v while the position was checked", got)
 			}
-			if code != 75 && s.metadata == metadata {
+			if s.metadata == metadata {
 				t.Error("metadata was not asked for")
 			}
 			s.mu.Unlock()
@@ -475,7 +476,7 @@ func TestE102_which_metadata_is_believed(t *testing.T) {
 		p.Leader, p.LeaderEpoch = node, epoch
 		topic.Partitions = append(topic.Partitions, p)
 		resp.Topics = append(resp.Topics, topic)
-		c.update(resp)
+		c.update(resp, false, time.Time{})
 	}
 	want := func(node, epoch int32) {
 		t.Helper()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // ErrClosed is returned by a Consumer that was closed.
@@ -11,6 +12,29 @@ var ErrClosed = errors.New("consumer: closed")
 
 // ErrConcurrentPoll is returned by a Poll that begins while another one runs.
 var ErrConcurrentPoll = errors.New("consumer: Poll is called by two goroutines at once")
+
+// ErrStalePosition is the cause, in a CommitError, for a record or position of a log that no longer exists. Committing
+// it would make the group skip records of the log that replaced it.
+var ErrStalePosition = errors.New("the topic was deleted, recreated or restored since the position was read")
+
+// ErrUnavailable is wrapped, with the last failure, in the PartitionError or GroupError that Poll returns when retries
+// have failed for twice request.timeout.ms. The consumer keeps retrying; the program may keep polling.
+var ErrUnavailable = errors.New("unavailable, still retrying")
+
+// outage tracks consecutive retriable failures. The zero value means that the last attempt succeeded.
+type outage struct{ since time.Time }
+
+// fail records a failure. It returns an ErrUnavailable once per two request timeouts, and nil otherwise.
+func (o *outage) fail(cause error, now time.Time, requestTimeout time.Duration) error {
+	if o.since.IsZero() {
+		o.since = now
+	}
+	if now.Sub(o.since)/2 <= requestTimeout {
+		return nil
+	}
+	o.since = now
+	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
+}
 
 // OffsetOutOfRangeError says that the position of a partition is not in its log, and that no reset policy is set to go
 // on by. The position stands where it was, and nothing more of the partition is read until a Seek. With a policy it is
@@ -40,7 +64,7 @@ func (e *NoOffsetError) Error() string {
 type PartitionError struct {
 	TopicPartition        // Partition is -1 when it is the topic that failed
 	Offset         Offset // of the position, where there is one
-	Err            error  // a *kerr.Error
+	Err            error  // a *kerr.Error, or ErrUnavailable
 }
 
 // Error names the partition, the position and the failure.
@@ -91,7 +115,7 @@ func (e *NoEpochError) Error() string {
 // CommitError says that the coordinator refused a commit. Of a commit for several partitions some may have been kept.
 type CommitError struct {
 	Group  string
-	Failed map[TopicPartition]error // each a *kerr.Error
+	Failed map[TopicPartition]error // each a *kerr.Error, a *NotAssignedError or ErrStalePosition
 }
 
 // Error names a failed partition and why.

@@ -15,6 +15,11 @@ type partition struct {
 	m      *machine
 	paused bool
 	held   bool // about to be given away: nothing is handed out
+	// assignedID is the topic ID of a KIP-848 assignment, otherwise zero. A recreated topic is assigned separately,
+	// possibly to another member, so such a partition never follows its topic name to a new ID.
+	assignedID [16]byte
+	lastCommit uint64 // sequence number of the newest successful commit
+	reported   error  // the last failure of m that Poll returned
 
 	queue      []chunk // fetched and not returned by Poll, without a gap
 	bytes      int64   // in queue
@@ -36,7 +41,6 @@ func (p *partition) live() *atomic.Bool {
 
 // discard throws away what was fetched and not returned.
 func (c *Consumer) discard(p *partition) {
-	c.buffered -= p.bytes
 	p.queue, p.bytes = nil, 0
 	p.version++
 	p.live()
@@ -44,6 +48,9 @@ func (c *Consumer) discard(p *partition) {
 
 // drop ends a partition.
 func (c *Consumer) drop(p *partition) {
+	if p.m.committable() {
+		c.released[p.tp] = boundPosition{p.m.pos, p.m.id}
+	}
 	c.discard(p)
 	p.live().Store(true)
 	p.m.generation++
@@ -143,14 +150,18 @@ func (c *Consumer) nextFetch(f *fetcher, now time.Time) (req *kmsg.FetchRequest,
 
 // fetchable is what is to be fetched from a node; behind says that a partition is left out because its buffer is full.
 func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition]fetchTag, behind bool) {
-	if c.buffered >= int64(c.o.FetchMaxBytes) {
-		return nil, true
-	}
+	var buffered int64
 	tags = map[TopicPartition]fetchTag{}
 	for _, tp := range c.turn {
 		p := c.parts[tp]
+		if p.paused || p.held {
+			continue // Poll does not drain these buffers, so they must not count against the limit
+		}
+		if buffered += p.bytes; buffered >= int64(c.o.FetchMaxBytes) {
+			return nil, true
+		}
 		tag, ok := p.m.fetchable(now)
-		if p.paused || p.held || !ok || tag.node != node {
+		if !ok || tag.node != node {
 			continue
 		}
 		if p.bytes >= int64(c.o.MaxPartitionFetchBytes) {
@@ -265,7 +276,7 @@ type piece struct {
 // fetched takes the answer to a fetch.
 func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse, err error) {
 	s := &f.session
-	code := int16(13) // NETWORK_EXCEPTION
+	code := codeNetworkException
 	if err == nil {
 		code = resp.ErrorCode
 	}
@@ -282,7 +293,7 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 		now := time.Now()
 		for tp, tag := range tags {
 			if p := c.parts[tp]; p != nil {
-				_, eff := p.m.take(tag, fetched{code: code, preferred: -1}, now)
+				_, eff := p.m.take(tag, fetched{code: code, err: err, preferred: -1}, now)
 				c.follow(p, eff)
 			}
 		}
@@ -306,6 +317,12 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 			continue
 		}
 		arrived = c.accept(p, tags[piece.tp], piece, now) || arrived
+		delete(tags, piece.tp)
+	}
+	for tp, tag := range tags { // an incremental response omits partitions without records or errors
+		if p := c.parts[tp]; p != nil {
+			p.m.take(tag, fetched{preferred: -1}, now)
+		}
 	}
 	if arrived {
 		signal(c.ready)
@@ -317,12 +334,8 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 func (c *Consumer) pieces(tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse) []piece {
 	var pieces []piece
 	names := map[[16]byte]string{}
-	if resp.Version >= 13 {
-		c.mu.Lock()
-		for _, t := range resp.Topics {
-			names[t.TopicID] = c.cluster.names[t.TopicID]
-		}
-		c.mu.Unlock()
+	for tp, tag := range tags {
+		names[tag.id] = tp.Topic
 	}
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
@@ -369,7 +382,6 @@ func (c *Consumer) accept(p *partition, tag fetchTag, x piece, now time.Time) bo
 			ch.generation, ch.version = p.m.generation, p.version
 			p.queue = append(p.queue, ch)
 			p.bytes += int64(len(ch.batch))
-			c.buffered += int64(len(ch.batch))
 		}
 	} else if x.err != nil && tag.generation == p.m.generation && tag.offset == p.m.ahead.Offset {
 		if p.m.stalled = tag.offset != p.m.pos.Offset; !p.m.stalled {
@@ -377,8 +389,8 @@ func (c *Consumer) accept(p *partition, tag fetchTag, x piece, now time.Time) bo
 		}
 	}
 	if l := x.resp.CurrentLeader; x.resp.ErrorCode != codeNone && l.LeaderEpoch >= 0 {
-		if c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
-			c.teach(p, now)
+		if !c.cluster.replaced(p.tp.Topic, tag.id) && c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
+			c.teach(p)
 		}
 	}
 	return use
@@ -397,4 +409,5 @@ func (c *Consumer) damaged(b *Batch, err error) {
 	b.p.m.generation++
 	b.p.live()
 	c.follow(b.p, b.p.m.damaged(b.p.m.pos.Offset, err, time.Now()))
+	c.tick()
 }

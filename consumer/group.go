@@ -3,7 +3,6 @@ package consumer
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"regexp"
 	"slices"
@@ -14,40 +13,37 @@ import (
 )
 
 var balancers = map[Assignor]kgo.GroupBalancer{
-	RangeAssignor: kgo.RangeBalancer(), RoundRobinAssignor: kgo.RoundRobinBalancer(), StickyAssignor: kgo.StickyBalancer(), CooperativeStickyAssignor: kgo.CooperativeStickyBalancer(),
+	RangeAssignor: kgo.RangeBalancer(), RoundRobinAssignor: kgo.RoundRobinBalancer(),
+	StickyAssignor: kgo.StickyBalancer(), CooperativeStickyAssignor: kgo.CooperativeStickyBalancer(),
 }
 
 // subscription is what a group member wants to read.
 type subscription struct {
 	topics  []string // sorted; with a pattern those that match it
 	pattern *regexp.Regexp
-	counts  map[string]int // partitions of the topics, as far as is known
-	changed func()
 }
 
-// update takes new metadata.
+func newSubscription(topics []string, pattern *regexp.Regexp) subscription {
+	if pattern != nil {
+		// Whole names must match, and leftmost-first matching of "a|ab" would stop after "a".
+		pattern = new(*pattern)
+		pattern.Longest()
+	}
+	return subscription{sortedSet(topics), pattern}
+}
+
+// update matches the pattern, if any, against the known topics.
 func (s *subscription) update(c *cluster) {
-	if s.pattern != nil {
-		s.topics = s.topics[:0:0]
-		for name, t := range c.topics {
-			if at := s.pattern.FindStringIndex(name); !t.internal && at != nil && at[0] == 0 && at[1] == len(name) {
-				s.topics = append(s.topics, name)
-			}
+	if s.pattern == nil {
+		return
+	}
+	s.topics = nil
+	for name, t := range c.topics {
+		if !t.internal && s.pattern.FindString(name) == name {
+			s.topics = append(s.topics, name)
 		}
 	}
 	slices.Sort(s.topics)
-	counts := map[string]int{}
-	for _, name := range s.topics {
-		if t := c.topics[name]; t != nil {
-			counts[name] = len(t.partitions)
-		}
-	}
-	if !maps.Equal(counts, s.counts) {
-		s.counts = counts
-		if s.changed != nil {
-			s.changed()
-		}
-	}
 }
 
 // membership is what a member shows the coordinator.
@@ -57,22 +53,23 @@ type membership struct {
 	instance   *string
 }
 
-// group keeps a consumer in its group. All but started, which c.mu guards, belongs to the goroutine of run.
+// group keeps a consumer in its group. c.mu guards started and watched; the other fields belong to run's goroutine.
 type group struct {
 	c       *Consumer
 	started bool
-	wake    chan struct{} // the subscription changed, or a Poll began or ended
+	watched []string      // classic protocol: topics whose partition counts the assignment depends on
+	wake    chan struct{} // the subscription or the metadata changed
 	ctx     context.Context
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when run has ended
 
-	id       string
-	instance *string
-	leads    bool           // this member shares out
-	counts   map[string]int // by which it did
-	last     map[string][]int32
-	gone     bool // no longer a member, whatever partitions it has
-	protocol groupProtocol
+	id         string
+	instance   *string
+	outage     outage
+	unreported []TopicPartition // lost after the last Poll; Close calls OnLost for them
+	last       map[string][]int32
+	gone       bool // no longer a member, whatever partitions it has
+	protocol   groupProtocol
 }
 
 // groupProtocol is one way to be a member.
@@ -94,7 +91,6 @@ func newGroup(c *Consumer) *group {
 	if c.o.Protocol == ConsumerProtocol {
 		g.protocol = &nextGen{}
 	}
-	c.subscription.changed = func() { signal(g.wake) }
 	return g
 }
 
@@ -123,9 +119,9 @@ func (g *group) run() {
 			g.c.mu.Unlock()
 			wait = g.c.o.RetryBackoffMax
 		} else {
-			g.c.log.Debug("group: trying again", "group", g.c.o.GroupID, "error", err)
+			g.retrying(err)
 		}
-		if !g.pause(wait/2 + rand.N(wait/2+1)) {
+		if !sleep(g.ctx, wait/2+rand.N(wait/2+1)) {
 			return
 		}
 		wait = min(2*wait, g.c.o.RetryBackoffMax)
@@ -136,7 +132,7 @@ func (g *group) run() {
 func (g *group) awaitTopics() bool {
 	for {
 		g.c.mu.Lock()
-		ready := g.c.refreshing.rounds > 0 && (g.c.subscription.pattern == nil || len(g.c.cluster.nodes) > 0)
+		ready := g.c.refreshing.rounds > 0
 		g.c.mu.Unlock()
 		if ready {
 			return true
@@ -149,20 +145,21 @@ func (g *group) awaitTopics() bool {
 	}
 }
 
-func (g *group) pause(d time.Duration) bool {
-	select {
-	case <-g.ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
+// retrying records a retriable failure of a group request, and reports it to Poll if such failures persist.
+func (g *group) retrying(cause error) {
+	g.c.log.Debug("group request failed; retrying", "group", g.c.o.GroupID, "error", cause)
+	if err := g.outage.fail(cause, time.Now(), g.c.o.RequestTimeout); err != nil {
+		g.c.mu.Lock()
+		defer g.c.mu.Unlock()
+		g.c.raise(&GroupError{g.c.o.GroupID, "contact the coordinator", err})
 	}
 }
 
 // topics is the subscription now.
-func (g *group) topics() ([]string, map[string]int) {
+func (g *group) topics() []string {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
-	return slices.Clone(g.c.subscription.topics), maps.Clone(g.c.subscription.counts)
+	return slices.Clone(g.c.subscription.topics)
 }
 
 // owned is the partitions this consumer has, by topic.
@@ -183,8 +180,8 @@ func (g *group) late() bool {
 
 // inPoll does work on the goroutine of the next Poll, and keeps the member alive meanwhile. It is false when there was
 // no Poll in time, and the partitions are lost, or when g.ctx ended.
-func (g *group) inPoll(do func(context.Context)) bool {
-	j := job{do, make(chan struct{})}
+func (g *group) inPoll(do func(context.Context) bool) bool {
+	j := job{do, make(chan bool, 1)}
 	beat := time.NewTicker(g.c.o.HeartbeatInterval)
 	defer beat.Stop()
 	jobs := g.c.jobs
@@ -192,8 +189,11 @@ func (g *group) inPoll(do func(context.Context)) bool {
 		select {
 		case jobs <- j:
 			jobs = nil
-		case <-j.done:
-			return true
+		case finished := <-j.done:
+			if finished {
+				return true
+			}
+			jobs = g.c.jobs
 		case <-beat.C:
 			if jobs != nil && g.late() {
 				g.abandon()
@@ -203,11 +203,7 @@ func (g *group) inPoll(do func(context.Context)) bool {
 				g.protocol.beat(g)
 			}
 		case <-g.ctx.Done():
-			if jobs == nil {
-				<-j.done // the callback still runs
-				return true
-			}
-			return false
+			return jobs == nil && <-j.done // a running callback is waited for
 		}
 	}
 }
@@ -217,11 +213,9 @@ func (g *group) abandon() {
 	g.c.log.Warn("the program has not polled for max.poll.interval.ms: its partitions go to other members; poll more often, or set max.poll.interval.ms higher or max.poll.records lower",
 		"group", g.c.o.GroupID, "max_poll_interval", g.c.o.MaxPollInterval)
 	lost := g.lose()
-	if g.instance == nil {
-		ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
-		_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
-		cancel()
-	}
+	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
+	_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
+	cancel()
 	g.tellLost(lost)
 }
 
@@ -230,7 +224,7 @@ func (g *group) lose() []TopicPartition {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
 	lost := sortedKeys(g.c.parts)
-	g.c.own(nil)
+	g.c.own(nil, nil)
 	g.c.member = nil
 	g.gone = true
 	return lost
@@ -238,15 +232,17 @@ func (g *group) lose() []TopicPartition {
 
 // tellLost waits for a Poll and tells the program.
 func (g *group) tellLost(lost []TopicPartition) {
-	j := job{func(ctx context.Context) {
+	j := job{func(ctx context.Context) bool {
 		if g.c.o.OnLost != nil && len(lost) > 0 {
 			g.c.o.OnLost(ctx, lost)
 		}
-	}, make(chan struct{})}
+		return true
+	}, make(chan bool, 1)}
 	select {
 	case g.c.jobs <- j:
 		<-j.done
 	case <-g.ctx.Done():
+		g.unreported = append(g.unreported, lost...)
 	}
 }
 
@@ -259,51 +255,74 @@ func (g *group) forsake(cause error) {
 	}
 }
 
-// revoke gives partitions back, inside Poll: what was consumed is committed, and the program told, while they are still
-// this consumer's. It is false when they were lost instead.
+// revoke gives up partitions inside Poll: their positions are committed and OnRevoked is called while this member still
+// owns them. It returns false if they were lost instead.
 func (g *group) revoke(partitions []TopicPartition) bool {
 	if len(partitions) == 0 {
 		return true
 	}
-	return g.inPoll(func(ctx context.Context) { g.release(ctx, partitions) })
+	c := g.c
+	var committed <-chan struct{}
+	return g.inPoll(func(ctx context.Context) bool {
+		if committed == nil {
+			committed = g.holdAndCommit(partitions)
+		}
+		select {
+		case <-committed:
+		case <-ctx.Done():
+			return false
+		}
+		c.deliverEvents()
+		if c.o.OnRevoked != nil {
+			c.o.OnRevoked(ctx, slices.Clone(partitions))
+		}
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.own(without(sortedKeys(c.parts), partitions), nil)
+		return true
+	})
 }
 
-func (g *group) release(ctx context.Context, partitions []TopicPartition) {
+// holdAndCommit stops delivery from partitions and starts their final automatic commit. The commit runs in the
+// background so that a short Poll deadline cannot cancel it; the returned channel is closed when it has ended.
+func (g *group) holdAndCommit(partitions []TopicPartition) <-chan struct{} {
 	c := g.c
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	for _, tp := range partitions {
 		if p := c.parts[tp]; p != nil {
 			p.held = true
 		}
 	}
-	c.mu.Unlock()
+	var entries map[TopicPartition]commitEntry
 	if !c.o.DisableAutoCommit {
-		if err := c.commitConsumed(ctx, partitions...); err != nil {
-			c.log.Warn("what was consumed could not be committed before partitions are given back", "group", c.o.GroupID, "error", err)
+		entries = c.prepareConsumed(partitions...)
+	}
+	done := make(chan struct{})
+	c.wg.Go(func() {
+		defer close(done)
+		if err := ignoreStale(c.send(g.ctx, entries)); err != nil && g.ctx.Err() == nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.raise(&GroupError{c.o.GroupID, "commit revoked partitions (records may be delivered again)", err})
 		}
-	}
-	if c.o.OnRevoked != nil {
-		c.o.OnRevoked(ctx, partitions)
-	}
-	c.mu.Lock()
-	c.own(slices.DeleteFunc(sortedKeys(c.parts), func(tp TopicPartition) bool { return slices.Contains(partitions, tp) }))
-	c.mu.Unlock()
+	})
+	return done
 }
 
-// assign takes partitions over, inside Poll, in place of all others.
-func (g *group) assign(partitions []TopicPartition) bool {
+// assign replaces the assignment inside Poll and calls OnAssigned. ids is as for Consumer.own.
+func (g *group) assign(partitions []TopicPartition, ids map[string][16]byte) bool {
 	c := g.c
-	return g.inPoll(func(ctx context.Context) {
+	return g.inPoll(func(ctx context.Context) bool {
 		c.mu.Lock()
 		added := slices.DeleteFunc(slices.Clone(partitions), func(tp TopicPartition) bool { return c.parts[tp] != nil })
 		c.stats.Rebalances++
-		c.mu.Unlock()
-		c.mu.Lock()
-		c.own(partitions)
+		c.own(partitions, ids)
 		c.mu.Unlock()
 		if c.o.OnAssigned != nil {
 			c.o.OnAssigned(ctx, added)
 		}
+		return true
 	})
 }
 
@@ -317,6 +336,9 @@ func (g *group) leave(ctx context.Context) error {
 	}
 	g.cancel()
 	<-g.done
+	if g.c.o.OnLost != nil && len(g.unreported) > 0 {
+		g.c.o.OnLost(ctx, g.unreported)
+	}
 	var err error
 	owned := g.c.Assignment()
 	if len(owned) > 0 {

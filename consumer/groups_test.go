@@ -85,6 +85,9 @@ func join1(t *testing.T, o Options, y *tally) *member {
 	go func() {
 		defer close(m.done)
 		for r, err := range m.Records(ctx) {
+			if errors.As(err, new(*CommitError)) {
+				continue // announces repeats, which the tally counts
+			}
 			if err != nil {
 				t.Errorf("member: %v", err)
 				return

@@ -21,8 +21,9 @@ type lookup struct {
 
 	start, end           Offset
 	startEpoch, endEpoch Epoch
-	unchecked            bool // the broker cannot check epochs
-	waited               bool // for a record that is young enough
+	unchecked            bool      // the broker cannot check epochs
+	waited               bool      // for a record that is young enough
+	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
 }
 
 // next is the question of this step; asked is the epoch of a check.
@@ -33,7 +34,10 @@ func (l *lookup) next(now time.Time, asked int32) (kind askKind, timestamp int64
 	case stepEnd:
 		return askEnd, -1, 0
 	case stepTime:
-		return askTime, now.Add(-l.policy.back).UnixMilli(), 0
+		if l.since.IsZero() {
+			l.since = now.Add(-l.policy.back)
+		}
+		return askTime, max(0, l.since.UnixMilli()), 0
 	}
 	return askEpochEnd, 0, asked
 }
@@ -56,13 +60,13 @@ func (l *lookup) take(a answer) {
 // begin starts a lookup. A position that is only looked into keeps standing until the cause is known.
 func (m *machine) begin(cause Cause, policy ResetPolicy) {
 	m.lookup = &lookup{cause: cause, policy: policy}
-	m.state = awaitReset
-	if cause == "" {
-		m.state = awaitValidation
+	m.state = awaitValidation
+	if cause != "" {
+		m.state = awaitReset
+		m.generation++
 	}
 	m.rewind()
 	m.err = nil
-	m.generation++
 	m.forget()
 }
 
@@ -83,7 +87,8 @@ func (m *machine) decide(now time.Time, eff *effects) {
 		m.byPolicy(l.cause, now, eff)
 	case m.pos.Offset < start:
 		m.byPolicy(CauseBelowLogStart, now, eff)
-	case m.pos.Offset > end && m.pos.Epoch.known && !l.unchecked, m.pos.Offset <= end && m.t.lastEpoch && m.pos.Epoch.known && !l.unchecked:
+	case m.pos.Epoch.known && !l.unchecked:
+		// Also within the log: it may have been truncated and have grown again since the fetch.
 		l.step = stepCheck
 		m.asked, m.limit = orMinus(m.pos.Epoch), m.pos.Offset
 	case m.pos.Offset > end:
@@ -130,6 +135,7 @@ func (m *machine) byPolicy(cause Cause, now time.Time, eff *effects) {
 	case resetByDuration:
 		l.step = stepTime
 		m.state = awaitReset
+		m.generation++
 	case resetNone:
 		switch {
 		case cause == CauseNoCommit:
@@ -150,7 +156,7 @@ func (m *machine) timed(a answer, now time.Time, eff *effects) {
 		m.reset(Position{a.offset, fromWire(a.epoch)}, now, eff)
 		return
 	}
-	m.retryAt = now.Add(m.t.requestTimeout)
+	m.retryAt = now.Add(m.t.retryBackoffMax)
 	if !l.waited {
 		l.waited = true
 		eff.events = append(eff.events, m.event(CauseNoRecordYet, now))

@@ -13,55 +13,146 @@ func sortedKeys[V any](m map[TopicPartition]V) []TopicPartition {
 	return slices.SortedFunc(maps.Keys(m), compareTopicPartitions)
 }
 
+func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
+
 // topicInfo is what is known of a topic.
 type topicInfo struct {
 	id         [16]byte
 	internal   bool
 	partitions map[int32]leaderAndEpoch
+	// disputes counts the consecutive responses that described an older state of the topic, or no such topic.
+	disputes      int
+	disputedSince time.Time
 }
 
-// cluster is the newest that any broker has said of topics and their leaders. An older epoch never takes the place of a
-// newer one, nor a topic that was deleted that of the one that followed it.
+// rollbackDelay is how long all Metadata responses must dispute a topic's cached state before they replace it.
+const rollbackDelay = 3 * time.Second
+
+// cluster caches the newest metadata received from any broker. A response with an older leader epoch, a previous topic
+// ID, fewer partitions or no such topic usually comes from a lagging broker and is ignored. If no broker confirms the
+// cached state any more, the topic was deleted or the cluster was restored from a backup, and the response is applied.
 type cluster struct {
-	topics  map[string]*topicInfo
-	names   map[[16]byte]string
-	retired map[[16]byte]bool
-	nodes   map[int32]bool
+	topics    map[string]*topicInfo
+	names     map[[16]byte]string
+	retired   map[[16]byte]bool
+	nodes     map[int32]bool
+	rewritten map[string]bool // topics that were deleted, recreated or rolled back
 }
 
 func newCluster() cluster {
-	return cluster{topics: map[string]*topicInfo{}, names: map[[16]byte]string{}, retired: map[[16]byte]bool{}, nodes: map[int32]bool{}}
+	return cluster{
+		topics: map[string]*topicInfo{}, names: map[[16]byte]string{}, retired: map[[16]byte]bool{},
+		nodes: map[int32]bool{}, rewritten: map[string]bool{},
+	}
 }
 
-// update takes a Metadata response.
-func (c *cluster) update(resp *kmsg.MetadataResponse) {
+// update applies a Metadata response; all is set if it lists every topic. It reports whether a topic is disputed, in
+// which case the caller should request metadata again.
+func (c *cluster) update(resp *kmsg.MetadataResponse, all bool, now time.Time) (disputed bool) {
 	for _, b := range resp.Brokers {
 		c.nodes[b.NodeID] = true
 	}
-	for i := range resp.Topics {
-		t := &resp.Topics[i]
-		if t.Topic == nil || t.ErrorCode != codeNone || c.retired[t.TopicID] {
-			continue
+	dispute := func(name string) {
+		t := c.topics[name]
+		if t.disputes++; t.disputes == 1 {
+			t.disputedSince = now
 		}
-		known := c.topics[*t.Topic]
-		if known != nil && known.id != t.TopicID && known.id != [16]byte{} && t.TopicID != [16]byte{} {
-			c.retired[known.id] = true
-			delete(c.names, known.id)
-			known = nil
-		}
-		if known == nil {
-			known = &topicInfo{partitions: map[int32]leaderAndEpoch{}}
-			c.topics[*t.Topic] = known
-		}
-		known.internal = t.IsInternal
-		if t.TopicID != [16]byte{} {
-			known.id = t.TopicID
-			c.names[t.TopicID] = *t.Topic
-		}
-		for _, p := range t.Partitions {
-			known.lead(p.Partition, leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)})
+		// Requests rotate over the brokers, so two rounds include each broker that is reachable.
+		if t.disputes > 2*len(resp.Brokers) && now.Sub(t.disputedSince) >= rollbackDelay {
+			c.remove(name)
+		} else {
+			disputed = true
 		}
 	}
+	listed := map[string]bool{}
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		if t.Topic == nil {
+			continue
+		}
+		listed[*t.Topic] = true
+		if known := c.topics[*t.Topic]; known != nil && c.older(t, known) {
+			dispute(*t.Topic)
+		} else if known != nil {
+			known.disputes = 0
+		}
+		if t.ErrorCode == codeNone && (!c.retired[t.TopicID] || c.topics[*t.Topic] == nil) {
+			c.merge(t)
+		}
+	}
+	for name := range c.topics {
+		if all && !listed[name] {
+			dispute(name)
+		}
+	}
+	return disputed
+}
+
+// older reports whether t could describe the topic at a time before the cached state.
+func (c *cluster) older(t *kmsg.MetadataResponseTopic, known *topicInfo) bool {
+	switch {
+	case t.ErrorCode != codeNone:
+		return t.ErrorCode == codeUnknownTopicOrPartition
+	case differentTopics(t.TopicID, known.id):
+		return c.retired[t.TopicID]
+	}
+	for _, p := range t.Partitions {
+		if (leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)}).olderThan(known.partitions[p.Partition]) {
+			return true
+		}
+	}
+	return len(t.Partitions) < len(known.partitions)
+}
+
+func (c *cluster) remove(topic string) {
+	if id := c.topics[topic].id; id != [16]byte{} {
+		c.retired[id] = true
+		delete(c.names, id)
+	}
+	delete(c.topics, topic)
+	c.rewritten[topic] = true
+}
+
+func (c *cluster) merge(t *kmsg.MetadataResponseTopic) {
+	name := *t.Topic
+	if c.replaced(name, t.TopicID) {
+		c.remove(name)
+	}
+	known := c.topics[name]
+	if known == nil {
+		known = &topicInfo{partitions: map[int32]leaderAndEpoch{}}
+		c.topics[name] = known
+	}
+	known.internal = t.IsInternal
+	if t.TopicID != [16]byte{} {
+		known.id, c.names[t.TopicID] = t.TopicID, name
+		delete(c.retired, t.TopicID)
+	}
+	for _, p := range t.Partitions {
+		known.lead(p.Partition, leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)})
+	}
+}
+
+// id returns the ID of a topic, or zero if it is unknown.
+func (c *cluster) id(topic string) (id [16]byte) {
+	if t := c.topics[topic]; t != nil {
+		id = t.id
+	}
+	return id
+}
+
+// replaced reports whether the topic name is known to belong to an ID other than id.
+func (c *cluster) replaced(topic string, id [16]byte) bool { return differentTopics(c.id(topic), id) }
+
+// partitionCounts returns the number of partitions of those topics that exist.
+func (c *cluster) partitionCounts(topics []string) map[string]int32 {
+	counts := map[string]int32{}
+	for _, name := range topics {
+		if t := c.topics[name]; t != nil {
+			counts[name] = int32(len(t.partitions))
+		}
+	}
+	return counts
 }
 
 // lead takes a partition's leader unless it is an older one; it says whether it did.
@@ -69,11 +160,8 @@ func (t *topicInfo) lead(partition int32, l leaderAndEpoch) bool {
 	if l.node < 0 {
 		l.node = -1
 	}
-	old, ok := t.partitions[partition]
-	if oldEpoch, known := old.epoch.Get(); ok && known {
-		if epoch, given := l.epoch.Get(); given && epoch < oldEpoch {
-			return false
-		}
+	if l.olderThan(t.partitions[partition]) {
+		return false
 	}
 	t.partitions[partition] = l
 	return true
@@ -93,10 +181,12 @@ func (c *cluster) hint(tp TopicPartition, l leaderAndEpoch) bool {
 // refresher asks for metadata when it is wanted: soon after it is, not more often than retry.backoff.ms, and at least
 // every metadata.max.age.ms.
 type refresher struct {
-	wanted bool
-	flying bool
-	last   time.Time
-	rounds int // completed
+	wanted     bool
+	flying     bool
+	last       time.Time
+	rounds     int   // completed
+	incomplete int   // consecutive responses that lacked a needed topic or partition
+	err        error // of the last request
 }
 
 // due says when to ask next.
@@ -107,15 +197,19 @@ func (r *refresher) due(o *Options) time.Time {
 	if r.wanted {
 		return r.last.Add(o.RetryBackoff)
 	}
+	if r.incomplete > 0 {
+		return r.last.Add(min(o.RetryBackoff<<min(r.incomplete-1, 10), o.RetryBackoffMax, o.MetadataMaxAge))
+	}
 	return r.last.Add(o.MetadataMaxAge)
 }
 
-// refresh asks one broker for the topics that matter; nil asks for all.
-func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
+// loadMetadata requests metadata for the given topics, or for all, and applies it to the cache, the assigned partitions
+// and the subscription.
+func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	req := kmsg.NewPtrMetadataRequest()
 	if !all {
 		req.Topics = []kmsg.MetadataRequestTopic{}
-		for _, name := range topics {
+		for _, name := range sortedSet(topics) {
 			t := kmsg.NewMetadataRequestTopic()
 			t.Topic = kmsg.StringPtr(name)
 			req.Topics = append(req.Topics, t)
@@ -125,40 +219,65 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.o.RequestTimeout)
 	defer cancel()
 	resp, err := req.RequestWith(ctx, c.client)
+	if err != nil {
+		return nil, err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := time.Now()
-	c.refreshing.flying, c.refreshing.wanted, c.refreshing.last = false, err != nil, now
-	c.refreshing.rounds++
+	if c.cluster.update(resp, all, time.Now()) {
+		c.refreshing.wanted = true
+	}
+	for _, tp := range sortedKeys(c.parts) {
+		c.teach(c.parts[tp])
+	}
+	c.subscription.update(&c.cluster)
 	if c.group != nil {
 		signal(c.group.wake)
 	}
+	c.tick()
+	return resp, nil
+}
+
+// refresh runs one background metadata request and schedules the next.
+func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
+	resp, err := c.loadMetadata(ctx, topics, all)
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	defer c.tick()
+	r := &c.refreshing
+	r.flying, r.last, r.err = false, time.Now(), err
+	r.rounds++
+	if c.group != nil {
+		signal(c.group.wake)
+	}
 	if err != nil {
-		c.log.Debug("metadata could not be had", "error", err)
+		r.wanted = true
+		c.log.Debug("metadata request failed", "error", err)
 		return
 	}
-	c.cluster.update(resp)
+	needed := map[string]bool{} // by this member, as opposed to topics that a group leader watches for others
+	for _, name := range c.subscription.topics {
+		needed[name] = true
+	}
+	complete := len(c.cluster.partitionCounts(topics)) == len(topics)
+	for tp, p := range c.parts {
+		needed[tp.Topic] = true
+		complete = complete && p.m.described
+	}
 	for _, t := range resp.Topics {
-		if t.Topic == nil || t.ErrorCode == codeNone {
-			continue
-		}
-		if retriable(t.ErrorCode) {
-			c.refreshing.wanted = true
-		} else {
+		if t.Topic != nil && needed[*t.Topic] && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
 			c.raise(&PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: codeError(t.ErrorCode)})
 		}
 	}
-	for _, tp := range sortedKeys(c.parts) {
-		c.teach(c.parts[tp], now)
+	if r.incomplete++; complete {
+		r.incomplete = 0
 	}
-	c.subscription.update(&c.cluster)
 }
 
-// teach tells a partition's machine what the cluster knows of it.
-func (c *Consumer) teach(p *partition, now time.Time) {
+// teach applies the cached metadata to a partition.
+func (c *Consumer) teach(p *partition) {
 	t := c.cluster.topics[p.tp.Topic]
-	if t == nil {
+	if t == nil || differentTopics(p.assignedID, t.id) {
 		return
 	}
 	leader, ok := t.partitions[p.tp.Partition]
@@ -166,8 +285,19 @@ func (c *Consumer) teach(p *partition, now time.Time) {
 		return
 	}
 	c.settle()
-	c.follow(p, p.m.learn(leader, t.id, now))
+	c.follow(p, p.m.learn(leader, t.id))
 	if leader.node < 0 || p.m.outdated() {
 		c.refreshing.wanted = true
 	}
+}
+
+// noLeaderCause returns the reason why no leader is known for a partition.
+func (c *Consumer) noLeaderCause(p *partition) error {
+	switch {
+	case c.refreshing.err != nil:
+		return c.refreshing.err
+	case p.m.described:
+		return codeError(codeLeaderNotAvailable)
+	}
+	return codeError(codeUnknownTopicOrPartition)
 }

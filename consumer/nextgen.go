@@ -16,9 +16,9 @@ type nextGen struct {
 	epoch       int32 // of the member; 0: it has to join
 	coordinator int32 // node, -1 unknown
 	interval    time.Duration
-	topics      []string // as they were last told
-	owned       []TopicPartition
-	told        bool // owned is what the coordinator was told last
+	topics      []string             // as they were last told
+	owned       map[[16]byte][]int32 // as of the last completed reconciliation step
+	told        bool                 // owned is what the coordinator was told last
 	target      map[[16]byte][]int32
 	reconciling bool // target is not reached yet
 }
@@ -54,8 +54,7 @@ func (p *nextGen) live(g *group) error {
 			case <-timer.C:
 				waiting = false
 			case <-g.wake:
-				topics, _ := g.topics()
-				waiting = slices.Equal(topics, p.topics) && !p.reconciling
+				waiting = slices.Equal(g.topics(), p.topics) && !p.reconciling
 			}
 		}
 		timer.Stop()
@@ -69,12 +68,14 @@ func (p *nextGen) live(g *group) error {
 // errFenced says that the coordinator has given the member up.
 var errFenced = errors.New("consumer: the coordinator does not know the member in this epoch")
 
-// broken is what follows from a heartbeat that failed.
+// broken ends the membership after a failed heartbeat. The member rejoins at epoch 0, where it must own no partitions.
 func (p *nextGen) broken(g *group, err error) error {
-	if errors.Is(err, errFenced) {
+	if p.epoch > 0 && g.ctx.Err() == nil {
 		id := g.id
 		g.forsake(err)
-		g.id = id // a member keeps its name for life
+		g.id = id // the member ID lasts for the life of the process (KIP-1082)
+	}
+	if errors.Is(err, errFenced) {
 		return errRejoin
 	}
 	return err
@@ -87,12 +88,17 @@ func (p *nextGen) heartbeat(g *group) error {
 		if !retry {
 			return err
 		}
-		p.coordinator = -1
-		p.topics, p.told = nil, false // say all again: what was heard is not known
-		if !g.pause(wait) {
+		p.retrying(g, err)
+		if !sleep(g.ctx, wait) {
 			return g.ctx.Err()
 		}
 	}
+}
+
+// retrying makes the next heartbeat find the coordinator and send all fields, since the last one may have been lost.
+func (p *nextGen) retrying(g *group, cause error) {
+	p.coordinator, p.topics, p.told = -1, nil, false
+	g.retrying(cause)
 }
 
 // once sends one heartbeat; retry says that it may not have been heard.
@@ -104,7 +110,7 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 			return g.ctx.Err() == nil && !errors.As(err, new(*GroupError)), err
 		}
 	}
-	topics, _ := g.topics()
+	topics := g.topics()
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = g.c.o.GroupID, g.id, p.epoch, -1
 	if p.epoch == 0 || p.topics == nil || !slices.Equal(topics, p.topics) {
@@ -119,7 +125,10 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 		}
 	}
 	if p.epoch == 0 || !p.told {
-		req.Topics = p.ownedByID(g)
+		req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+		for id, owned := range p.owned {
+			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: id, Partitions: owned})
+		}
 	}
 	got, err := g.c.client.Broker(int(p.coordinator)).Request(ctx, req)
 	if err != nil {
@@ -131,7 +140,7 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 	case code == codeUnknownMemberID || code == codeFencedMemberEpoch:
 		return false, errFenced
 	case retriable(code):
-		return true, nil
+		return true, codeError(code)
 	default:
 		return false, &GroupError{g.c.o.GroupID, "heartbeat", codeError(code)}
 	}
@@ -149,91 +158,69 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 			p.target[t.TopicID] = t.Partitions
 		}
 	}
-	g.gone = false
+	g.gone, g.outage = false, outage{}
 	g.c.mu.Lock()
 	g.c.member = &membership{id: g.id, generation: p.epoch, instance: g.instance}
 	g.c.mu.Unlock()
 	return false, nil
 }
 
-// ownedByID is what the member has, by topic id.
-func (p *nextGen) ownedByID(g *group) []kmsg.ConsumerGroupHeartbeatRequestTopic {
-	topics := []kmsg.ConsumerGroupHeartbeatRequestTopic{}
-	g.c.mu.Lock()
-	defer g.c.mu.Unlock()
-	at := map[string]int{}
-	for _, tp := range p.owned {
-		info := g.c.cluster.topics[tp.Topic]
-		if info == nil {
-			continue
-		}
-		i, ok := at[tp.Topic]
-		if !ok {
-			i = len(topics)
-			at[tp.Topic] = i
-			t := kmsg.NewConsumerGroupHeartbeatRequestTopic()
-			t.TopicID = info.id
-			topics = append(topics, t)
-		}
-		topics[i].Partitions = append(topics[i].Partitions, tp.Partition)
+// acknowledge makes the next heartbeat report the current assignment.
+func (p *nextGen) acknowledge(c *Consumer) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p.owned, p.told = map[[16]byte][]int32{}, false
+	for _, tp := range sortedKeys(c.parts) {
+		id := c.parts[tp].assignedID
+		p.owned[id] = append(p.owned[id], tp.Partition)
 	}
-	return topics
 }
 
-// reconcile goes towards the target. Topics of which the name is not known yet are waited for. It says whether the
-// coordinator is to be told at once.
-func (p *nextGen) reconcile(g *group) (tell bool) {
-	var target []TopicPartition
-	complete := true
-	g.c.mu.Lock()
+// diff compares the assignment with the target by topic ID. ids holds the target's topics whose names are known;
+// metadata is requested for the others.
+func (p *nextGen) diff(c *Consumer) (revoked, added []TopicPartition, ids map[string][16]byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, tp := range sortedKeys(c.parts) {
+		if !slices.Contains(p.target[c.parts[tp].assignedID], tp.Partition) {
+			revoked = append(revoked, tp)
+		}
+	}
+	ids = map[string][16]byte{}
 	for id, partitions := range p.target {
-		name, ok := g.c.cluster.names[id]
+		name, ok := c.cluster.names[id]
 		if !ok {
-			complete = false
-			g.c.refreshing.wanted = true
+			c.refreshing.wanted = true
+			c.tick()
 			continue
 		}
+		ids[name] = id
 		for _, n := range partitions {
-			target = append(target, TopicPartition{name, n})
+			if tp := (TopicPartition{name, n}); c.parts[tp] == nil {
+				added = append(added, tp)
+			}
 		}
 	}
-	if !complete {
-		g.c.tick()
-	}
-	g.c.mu.Unlock()
-	slices.SortFunc(target, compareTopicPartitions)
-	asked := p.target
-	owned := g.c.Assignment()
-	given := without(owned, target)
-	if !g.revoke(given) || g.gone {
-		return false
-	}
-	if len(given) > 0 {
-		p.owned, p.told = g.c.Assignment(), false
-		return true // the rest may still be others', and follows
-	}
-	if len(without(target, owned)) > 0 || len(owned) == 0 && p.epoch > 0 && complete {
-		if !g.assign(target) || g.gone {
-			return false
-		}
-	}
-	p.owned, p.told = target, false
-	if complete && sameTarget(asked, p.target) {
-		p.reconciling = false
-	}
-	return true
+	slices.SortFunc(added, compareTopicPartitions)
+	return revoked, added, ids
 }
 
-func sameTarget(a, b map[[16]byte][]int32) bool {
-	if len(a) != len(b) {
-		return false
+// reconcile takes one step towards the target, revocation first, and reports whether a heartbeat is due at once.
+func (p *nextGen) reconcile(g *group) bool {
+	revoked, added, ids := p.diff(g.c)
+	owned, complete := g.c.Assignment(), len(ids) == len(p.target)
+	p.reconciling = len(revoked) > 0 || !complete // a heartbeat during the callbacks may set it again
+	ok := complete
+	switch {
+	case len(revoked) > 0:
+		ok = g.revoke(revoked)
+	case len(added) > 0 || len(owned) == 0 && complete:
+		ok = g.assign(append(owned, added...), ids)
 	}
-	for id, partitions := range a {
-		if !slices.Equal(partitions, b[id]) {
-			return false
-		}
+	if ok {
+		p.acknowledge(g.c)
 	}
-	return true
+	return ok
 }
 
 // beat is a heartbeat while the program deals with a rebalance; what it brings is dealt with afterwards.
@@ -241,7 +228,9 @@ func (p *nextGen) beat(g *group) {
 	if p.epoch <= 0 {
 		return
 	}
-	if _, err := p.once(g); errors.Is(err, errFenced) {
+	if retry, err := p.once(g); retry {
+		p.retrying(g, err)
+	} else if errors.Is(err, errFenced) {
 		g.gone = true
 	}
 }

@@ -48,7 +48,7 @@ const (
 )
 
 // Options are what a Consumer is made with. BootstrapServers is needed, and what is read: Topics or TopicPattern with a
-// GroupID, or Assign later. For all else the zero value means the default, which is Kafka's unless said otherwise.
+// GroupID, or Subscribe or Assign later. Other zero values mean the default, which is Kafka's unless stated.
 type Options struct {
 	// BootstrapServers are addresses host:port of some brokers: bootstrap.servers.
 	BootstrapServers []string
@@ -101,6 +101,9 @@ type Options struct {
 	// MaxPollRecords bounds what one Poll returns. Default 500, as in Kafka; a loop over Batches is faster with more:
 	// max.poll.records.
 	MaxPollRecords int
+	// ReuseRecords makes iterators yield the same Record each time and avoids copying its bytes. A record is then valid
+	// only in the loop iteration that received it; use Record.Clone to keep one.
+	ReuseRecords bool
 	// SkipCRCs does not check batches for damage: check.crcs=false.
 	SkipCRCs bool
 

@@ -7,17 +7,19 @@ import (
 	"time"
 )
 
-// job is work of a rebalance that is done inside Poll.
+// job is a rebalance step that runs inside Poll. do returns false if Poll's context ended first; the job is then
+// offered to the next Poll. done receives each result.
 type job struct {
-	do   func(context.Context)
-	done chan struct{}
+	do   func(context.Context) bool
+	done chan bool
 }
 
-// Poll waits for records and returns them. Before it does, the callbacks of a rebalance and OnReset are called, and
-// offsets are committed when that is due. What the program did not take of the Fetch before comes again.
+// Poll waits for records and returns them. While it waits, it runs the rebalance callbacks and OnReset and starts
+// automatic commits. Records of the previous Fetch that the program did not take are returned again.
 //
-// Errors of ctx, ErrClosed and ErrConcurrentPoll end a Poll; all others are about a partition or the group, and a later
-// Poll goes on. A LogTruncationError, an OffsetOutOfRangeError and a NoOffsetError come again until a Seek mends them.
+// Errors other than that of ctx, ErrClosed and ErrConcurrentPoll concern a partition or the group, and the program may
+// poll again. A LogTruncationError, OffsetOutOfRangeError or NoOffsetError is repeated until the partition is sought or
+// paused; records of other partitions are returned in between.
 func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
 	if !c.polling.CompareAndSwap(false, true) {
 		return nil, ErrConcurrentPoll
@@ -34,46 +36,50 @@ func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
+		c.deliverEvents()
+		commitAt := c.maintain()
 		select {
 		case j := <-c.jobs:
-			c.perform(ctx, j)
+			j.done <- j.do(ctx)
 			continue
 		default:
 		}
-		f, events, err := c.collect()
-		if c.o.OnReset != nil {
-			for _, ev := range events {
-				c.o.OnReset(ev)
-			}
-		}
-		if f != nil || err != nil {
+		if f, err := c.collect(); f != nil || err != nil {
 			return f, err
 		}
-		if len(events) > 0 {
-			continue // OnReset may have changed something
+		var commitDue <-chan time.Time
+		if !commitAt.IsZero() {
+			commitDue = time.After(time.Until(commitAt))
 		}
 		select {
+		case <-commitDue:
 		case <-ctx.Done():
 		case <-c.ready:
 		case j := <-c.jobs:
-			c.perform(ctx, j)
+			j.done <- j.do(ctx)
 		}
 	}
 }
 
-// Records polls, and walks the records as they come. Errors are handed out in between, without a record; a loop that
-// goes on after one polls again. The walk ends when ctx does, or the consumer is closed. Each record is valid until the
-// next.
+// Records polls and yields records as they arrive. Errors of Poll are yielded with a nil record, and the loop may
+// continue after them; a repeated error is followed by a wait of retry.backoff.ms. The iteration ends when ctx ends or
+// the consumer is closed.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
+		var last error
 		for {
 			f, err := c.Poll(ctx)
+			repeated := errors.Is(err, last)
+			last = err
 			switch {
 			case err != nil && (ctx.Err() != nil || errors.Is(err, ErrClosed)):
 				return
 			case err != nil:
 				if !yield(nil, err) {
 					return
+				}
+				if repeated {
+					sleep(ctx, c.o.RetryBackoff)
 				}
 				continue
 			}
@@ -86,80 +92,111 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	}
 }
 
-func (c *Consumer) perform(ctx context.Context, j job) {
-	defer close(j.done)
-	j.do(ctx)
+// sleep waits for d and reports whether it elapsed before ctx ended.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
 }
 
-// enter begins a Poll.
+// deliverEvents passes the pending reset events to OnReset.
+func (c *Consumer) deliverEvents() {
+	c.mu.Lock()
+	events := c.events
+	c.events = nil
+	c.mu.Unlock()
+	for _, ev := range events {
+		c.o.OnReset(ev)
+	}
+}
+
+// enter begins a Poll and ends the previous Fetch.
 func (c *Consumer) enter(ctx context.Context) error {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if c.closed {
-		c.mu.Unlock()
 		return ErrClosed
 	}
 	if err := ctx.Err(); err != nil {
-		c.mu.Unlock()
 		return err
 	}
 	c.settle()
 	c.giveBack()
 	c.idleSince = time.Time{}
-	start := c.group != nil && !c.group.started
-	if start {
+	return nil
+}
+
+// maintain starts the group membership and the automatic commit when they are due. It returns the time of the next
+// automatic commit, or zero if none is scheduled.
+func (c *Consumer) maintain() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return time.Time{}
+	}
+	if c.group != nil && !c.group.started {
 		c.group.started = true
-		c.wg.Go(func() { c.group.run() })
+		c.wg.Go(c.group.run)
 		c.tick()
 	}
-	now := time.Now()
-	due := c.o.GroupID != "" && !c.o.DisableAutoCommit && !c.committing && now.Sub(c.lastCommit) >= c.o.AutoCommitInterval
-	if due {
-		c.committing, c.lastCommit = true, now
+	if c.o.GroupID == "" || c.o.DisableAutoCommit || c.committing {
+		return time.Time{}
+	}
+	if now := time.Now(); now.Sub(c.lastCommit) >= c.o.AutoCommitInterval {
+		c.lastCommit = now
 		if commit := c.prepareConsumed(); commit != nil {
+			c.committing = true
 			c.wg.Go(func() { c.autoCommit(commit) })
-		} else {
-			c.committing = false
 		}
 	}
-	c.mu.Unlock()
-	if c.group != nil {
-		signal(c.group.wake)
-	}
-	return nil
+	return c.lastCommit.Add(c.o.AutoCommitInterval)
 }
 
 func (c *Consumer) exit() {
 	c.mu.Lock()
 	c.idleSince = time.Now()
 	c.mu.Unlock()
-	if c.group != nil {
-		signal(c.group.wake)
-	}
 }
 
-// collect takes what there is for the program: the moves first, then errors, then records.
-func (c *Consumer) collect() (f *Fetch, events []ResetEvent, err error) {
+// collect returns the next error or Fetch for Poll. It returns neither while reset events are pending.
+func (c *Consumer) collect() (*Fetch, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, nil, ErrClosed
+		return nil, ErrClosed
 	}
-	c.settle()
-	events, c.events = c.events, nil
-	if len(events) > 0 && c.o.OnReset != nil {
-		return nil, events, nil
+	if len(c.events) > 0 {
+		signal(c.ready)
+		return nil, nil
 	}
 	if len(c.raised) > 0 {
-		err, c.raised = c.raised[0], c.raised[1:]
-		signal(c.ready)
-		return nil, events, err
+		err := c.raised[0]
+		c.raised = c.raised[1:]
+		return nil, err
 	}
+	// A new failure comes before records. A reported one alternates with them, so that neither starves.
+	var repeated error
 	for _, tp := range c.turn {
-		if p := c.parts[tp]; p.m.err != nil && !p.held {
-			return nil, events, p.m.err
+		switch p := c.parts[tp]; {
+		case p.m.err == nil || p.held:
+		case p.m.err != p.reported:
+			p.reported, c.failedLast = p.m.err, true
+			return nil, p.m.err
+		case !p.paused:
+			repeated = p.m.err
 		}
 	}
-	return c.gather(), events, nil
+	if repeated == nil || c.failedLast {
+		if f := c.gather(); f != nil {
+			c.failedLast = false
+			return f, nil
+		}
+	}
+	c.failedLast = true
+	return nil, repeated
 }
 
 // gather makes a Fetch of what is buffered, nil when there is nothing for the program.
@@ -199,6 +236,7 @@ func (c *Consumer) gather() *Fetch {
 // takeFrom moves chunks of a partition into a Fetch, at most as many as hold left records; it says how many are left.
 func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
 	void := p.live()
+	var prev *Batch
 	for len(p.queue) > 0 && left > 0 {
 		ch := p.queue[0]
 		if ch.to <= p.m.pos.Offset {
@@ -216,7 +254,10 @@ func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
 			c.unqueue(p)
 		}
 		left -= max(n, 0)
-		b := &Batch{c: c, p: p, void: void, chunk: ch, settled: ch.from}
+		b := &Batch{c: c, p: p, void: void, prev: prev, topicID: p.m.id, chunk: ch, settled: ch.from}
+		if !b.skip {
+			prev = b
+		}
 		b.taken.Store(ch.from)
 		f.parts = append(f.parts, b)
 	}
@@ -228,10 +269,9 @@ func (c *Consumer) unqueue(p *partition) {
 	p.queue[0] = chunk{}
 	p.queue = p.queue[1:]
 	p.bytes -= n
-	c.buffered -= n
 }
 
-// settle tells the positions what the loops have taken of the last Fetch.
+// settle advances the positions over the records that the program has taken from the last Fetch.
 func (c *Consumer) settle() {
 	if c.out == nil {
 		return
@@ -241,9 +281,19 @@ func (c *Consumer) settle() {
 		if b.skip {
 			taken = b.to
 		}
-		if taken > b.settled && b.settled == b.p.m.pos.Offset {
-			b.p.m.deliver(b.generation, b.epoch, b.settled, taken)
-			b.settled = taken
+		m := b.p.m
+		if !m.deliver(b.generation, b.epoch, b.settled, taken) {
+			continue
+		}
+		b.settled = taken
+		switch {
+		case b.version != b.p.version:
+			// The batch came from a previous leader. A validation since then covered only a lower position.
+			m.check()
+			c.discard(b.p)
+			c.tick()
+		case m.stalled && m.ahead.Offset == taken:
+			c.tick() // the buffer is drained, so fetching resumes
 		}
 	}
 }
@@ -258,20 +308,13 @@ func (c *Consumer) giveBack() {
 	for i := len(parts) - 1; i >= 0; i-- {
 		b := parts[i]
 		p := b.p
-		if b.void.Load() || c.parts[p.tp] != p || b.settled >= b.to {
-			continue
-		}
-		if b.version != p.version {
-			if len(p.queue) == 0 {
-				p.m.rewind()
-			}
+		if b.void.Load() || c.parts[p.tp] != p || b.settled >= b.to || b.version != p.version {
 			continue
 		}
 		rest := b.chunk
 		rest.from = b.settled
 		p.queue = append([]chunk{rest}, p.queue...)
 		p.bytes += int64(len(rest.batch))
-		c.buffered += int64(len(rest.batch))
 	}
 	// A loop that still runs over the old Fetch would take records a second time.
 	for _, b := range parts {

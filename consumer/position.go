@@ -21,6 +21,11 @@ type leaderAndEpoch struct {
 	epoch Epoch
 }
 
+// olderThan reports whether both epochs are known and that of l is lower.
+func (l leaderAndEpoch) olderThan(other leaderAndEpoch) bool {
+	return l.epoch.known && other.epoch.known && l.epoch.value < other.epoch.value
+}
+
 // tuning is what a machine has to know of the consumer's options.
 type tuning struct {
 	policy          ResetPolicy
@@ -50,6 +55,11 @@ type machine struct {
 	id     [16]byte // topic id, zero when unknown
 	// confirmed is how often the metadata repeated a leader epoch that is older than the position's.
 	confirmed int
+	described bool // metadata for the partition has been received
+	// rollback is the leader epoch that the cluster fell back to, until the position has been validated again. Epochs
+	// from it on may have been assigned twice, so they do not identify records.
+	rollback Epoch
+	previous boundPosition // where an earlier assignment of the partition to this consumer ended
 
 	history   history
 	committed Optional[Position] // as it stands at the coordinator, as far as is known
@@ -57,6 +67,9 @@ type machine struct {
 	replica      int32 // to fetch from instead of the leader, -1 none
 	replicaUntil time.Time
 	stalled      bool // fetching stopped at ahead; it begins again when all below it is consumed
+	// interrupted is set from a failed fetch to the next successful one. Fetches then carry the last fetched epoch,
+	// because the broker may have come back with a different log under the same leader epoch.
+	interrupted bool
 
 	asked int32 // by a validation: the epoch to ask about, and how far the histories may agree
 	limit int64
@@ -70,9 +83,19 @@ type machine struct {
 
 	retryAt  time.Time
 	attempts int
+	outage   outage
 	refused  time.Time // since when an offset within the log is refused; zero: it is not
 	err      error     // of failed
 }
+
+// boundPosition is a position and the ID of the topic in which it is valid. A zero ID is unknown.
+type boundPosition struct {
+	Position
+	id [16]byte
+}
+
+// differentTopics reports whether two topic IDs are both known and not equal.
+func differentTopics(a, b [16]byte) bool { return a != b && a != [16]byte{} && b != [16]byte{} }
 
 // effects is what follows from an event.
 type effects struct {
@@ -101,10 +124,11 @@ const (
 type question struct {
 	kind      askKind
 	number    uint64
-	node      int32 // the leader; not for askCommitted
-	current   Epoch // the leader's epoch
-	epoch     int32 // for askEpochEnd
-	timestamp int64 // for the others
+	id        [16]byte // topic ID
+	node      int32    // the leader; not for askCommitted
+	current   Epoch    // the leader's epoch
+	epoch     int32    // for askEpochEnd
+	timestamp int64    // for the others
 }
 
 // answer is the reply to a question.
@@ -122,7 +146,7 @@ type answer struct {
 // want is the next question, if there is one to ask now; otherwise until says when to look again, zero for not before
 // something happens.
 func (m *machine) want(now time.Time) (q question, ok bool, until time.Time) {
-	if m.flight != 0 || m.state == failed {
+	if m.flight != 0 || m.state == failed || !m.described {
 		return question{}, false, time.Time{}
 	}
 	if m.state == initializing && !m.t.commits {
@@ -132,9 +156,12 @@ func (m *machine) want(now time.Time) (q question, ok bool, until time.Time) {
 		if now.Before(m.retryAt) {
 			return question{}, false, m.retryAt
 		}
+		if m.replica >= 0 && now.Before(m.replicaUntil) {
+			return question{}, false, m.replicaUntil
+		}
 		return question{}, false, time.Time{}
 	}
-	q = question{node: m.leader.node, current: m.leader.epoch}
+	q = question{id: m.id, node: m.leader.node, current: m.leader.epoch}
 	switch {
 	case m.state == initializing:
 		q.kind = askCommitted
@@ -155,6 +182,7 @@ func (m *machine) want(now time.Time) (q question, ok bool, until time.Time) {
 
 // fetchTag is what a fetch of the partition was made with; its result is judged by it.
 type fetchTag struct {
+	id         [16]byte // topic ID
 	node       int32
 	leader     bool // the node was asked as the leader
 	current    Epoch
@@ -174,7 +202,10 @@ func (m *machine) fetchable(now time.Time) (fetchTag, bool) {
 		}
 		m.stalled = false
 	}
-	tag := fetchTag{node: m.leader.node, leader: true, current: m.leader.epoch, offset: m.ahead.Offset, generation: m.generation}
+	tag := fetchTag{
+		id: m.id, node: m.leader.node, leader: true, current: m.leader.epoch,
+		offset: m.ahead.Offset, generation: m.generation,
+	}
 	if m.replica >= 0 {
 		if now.Before(m.replicaUntil) {
 			tag.node, tag.leader = m.replica, false
@@ -182,7 +213,7 @@ func (m *machine) fetchable(now time.Time) (fetchTag, bool) {
 			m.replica = -1
 		}
 	}
-	if m.t.lastEpoch {
+	if m.t.lastEpoch || m.interrupted {
 		tag.last = m.ahead.Epoch
 	}
 	return tag, true
@@ -199,8 +230,15 @@ func (m *machine) outdated() bool {
 // confirmations is how often metadata has to repeat an epoch older than a position's.
 const confirmations = 3
 
-// usable says whether there is a position that may be committed.
+// usable reports whether the position is known and validated.
 func (m *machine) usable() bool { return m.has && m.state == fetching }
+
+// committable reports whether the position may be committed. A consumed position need not be validated first: the
+// commit carries its epoch, so the next owner detects a truncation.
+func (m *machine) committable() bool {
+	seeking := m.lookup != nil && m.lookup.cause == CauseSeek
+	return m.usable() || m.known && !m.rollback.known && !seeking
+}
 
 func (m *machine) backoff(now time.Time) {
 	wait := m.t.retryBackoff << min(m.attempts, 10)
@@ -208,11 +246,30 @@ func (m *machine) backoff(now time.Time) {
 	m.retryAt = now.Add(min(wait, m.t.retryBackoffMax))
 }
 
-func (m *machine) settled() { m.attempts, m.retryAt = 0, time.Time{} }
+func (m *machine) settled() { m.attempts, m.retryAt, m.outage = 0, time.Time{}, outage{} }
 
-// learn takes what the metadata says of the partition: a leader that is not older than the one before it.
-func (m *machine) learn(leader leaderAndEpoch, id [16]byte, now time.Time) (eff effects) {
-	recreated := m.id != id && m.id != [16]byte{} && id != [16]byte{}
+// retry handles a retriable failure: err, or the error code if err is nil.
+func (m *machine) retry(code int16, err error, now time.Time) effects {
+	if err == nil {
+		err = codeError(code)
+	}
+	m.backoff(now)
+	return effects{refresh: true, raise: m.unavailable(err, now)}
+}
+
+// unavailable records that the partition cannot be read, and returns an error when one is due for Poll.
+func (m *machine) unavailable(cause error, now time.Time) error {
+	if err := m.outage.fail(cause, now, m.t.requestTimeout); err != nil {
+		return &PartitionError{TopicPartition: m.tp, Offset: m.offset(), Err: err}
+	}
+	return nil
+}
+
+// learn applies the partition's metadata. Stale responses have been filtered out, so a lower leader epoch means that
+// the cluster was rolled back.
+func (m *machine) learn(leader leaderAndEpoch, id [16]byte) (eff effects) {
+	m.described = true
+	recreated := differentTopics(m.id, id)
 	if id != [16]byte{} {
 		m.id = id
 	}
@@ -222,43 +279,64 @@ func (m *machine) learn(leader leaderAndEpoch, id [16]byte, now time.Time) (eff 
 		}
 		return eff
 	}
+	rolledBack := leader.olderThan(m.leader)
 	m.leader, m.replica, m.confirmed = leader, -1, 0
 	m.settled()
+	m.forget()
 	if m.lookup != nil {
 		m.lookup.restart()
-		m.forget()
+	}
+	if recreated || rolledBack {
+		m.committed, m.confirmed = Optional[Position]{}, confirmations
+		m.generation++
 	}
 	switch {
-	case recreated && m.has && m.state != failed:
-		eff.discard = true
-		m.begin(CauseTopicRecreated, m.t.policy)
-	case m.state == awaitValidation && m.lookup == nil, m.state == fetching:
-		eff.discard = m.check()
+	case recreated:
+		m.known = false
+		m.history.clear()
+		if m.has && (m.lookup == nil || m.lookup.cause != CauseSeek) {
+			m.begin(CauseTopicRecreated, m.t.policy)
+		}
+	case m.state == awaitValidation, m.state == fetching:
+		if rolledBack {
+			m.rollback, m.lookup = leader.epoch, nil
+		}
+		if m.lookup == nil {
+			m.check()
+		}
 	}
-	return eff
+	return effects{discard: true}
 }
 
 // forget makes the answer to a question under way be ignored.
 func (m *machine) forget() { m.flight = 0 }
 
-// check begins to check the position, if it can be; it says whether it has to be.
-func (m *machine) check() bool {
+// check starts validation of the position, if it has an epoch. The caller must discard the buffered records.
+func (m *machine) check() {
 	m.forget()
+	m.rewind()
+	m.lookup = nil
 	epoch, ok := m.pos.Epoch.Get()
 	if !ok || !m.leader.epoch.known {
-		m.state = fetching
-		return false
+		m.state, m.rollback = fetching, Epoch{}
+		return
 	}
 	m.state, m.asked, m.limit = awaitValidation, epoch, m.pos.Offset
-	m.ahead, m.stalled = m.pos, false
-	return true
+	if reused, ok := m.rollback.Get(); ok && epoch >= reused {
+		m.asked = reused - 1
+		if first, ok := m.history.first(); ok && first.epoch >= reused {
+			m.limit = first.start
+		} else if ok {
+			_, m.limit = m.history.endOffsetFor(m.asked, m.limit)
+		}
+	}
 }
 
 // place puts the position somewhere; all that was fetched before is void.
 func (m *machine) place(to Position, known bool) {
 	m.has, m.pos, m.ahead, m.known = true, to, to, known
 	m.lookup, m.err, m.stalled, m.refused = nil, nil, false, time.Time{}
-	m.state = fetching
+	m.state, m.rollback = fetching, Epoch{}
 	m.generation++
 	m.forget()
 	m.settled()
@@ -302,6 +380,10 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 		m.begin(CauseTopicRecreated, ResetNearest)
 	case ok:
 		m.begin(CauseTruncated, ResetNearest)
+	case m.state == awaitReset:
+		m.begin(m.lookup.cause, ResetNearest)
+	case m.state == awaitValidation && m.rollback.known:
+		// The pending validation decides; a range check would trust reused epochs.
 	case m.has:
 		m.begin("", ResetNearest)
 	default:
@@ -318,23 +400,18 @@ func (m *machine) restore(to Position, consumed bool) {
 	m.check()
 }
 
-// deliver notes that the program was given records of one batch, or that there were none to give, up to an offset. It
-// is ignored after a move.
-func (m *machine) deliver(generation uint64, epoch int32, from, to int64) {
+// deliver advances the position over the offsets [from, to) of one batch and reports whether it did. Batches fetched
+// before the position was moved are ignored.
+func (m *machine) deliver(generation uint64, epoch int32, from, to int64) bool {
 	if generation != m.generation || from != m.pos.Offset || to <= from {
-		return
+		return false
 	}
 	m.pos = Position{Offset: to, Epoch: fromWire(epoch)}
 	m.known = true
 	if epoch >= 0 {
 		m.history.assign(epoch, from)
 	}
-	if m.ahead.Offset < to {
-		m.ahead = m.pos
-	}
-	if m.state == awaitValidation && m.lookup == nil {
-		m.check() // of the new position; the answer about the old one says too little
-	}
+	return true
 }
 
 // rewind makes fetching go on at the position again: what was fetched above it is gone.
@@ -342,6 +419,7 @@ func (m *machine) rewind() { m.ahead, m.stalled = m.pos, false }
 
 // fetched is the result of a fetch of the partition.
 type fetched struct {
+	err       error // the cause of codeNetworkException
 	code      int16
 	records   bool
 	next      Position // after the last batch, when there are records
@@ -349,9 +427,10 @@ type fetched struct {
 	preferred int32 // replica to read from, -1 none
 }
 
-// take judges the result of a fetch made with a tag; it says whether the records may be buffered.
+// take applies the result of the fetch made with tag and reports whether its records may be buffered.
 func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff effects) {
-	if m.state != fetching || tag.generation != m.generation || tag.offset != m.ahead.Offset || tag.current != m.leader.epoch || tag.leader && tag.node != m.leader.node {
+	if m.state != fetching || tag.generation != m.generation || tag.id != m.id || tag.offset != m.ahead.Offset ||
+		tag.current != m.leader.epoch || tag.leader && tag.node != m.leader.node {
 		return false, eff
 	}
 	ahead := m.ahead.Offset != m.pos.Offset
@@ -364,7 +443,7 @@ func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff ef
 		m.answered(answer{offset: at.Offset, epoch: orMinus(at.Epoch)}, now, &eff)
 	case f.code == codeNone:
 		m.settled()
-		m.refused = time.Time{}
+		m.refused, m.interrupted = time.Time{}, false
 		if f.records {
 			m.ahead = f.next
 			return true, eff
@@ -378,15 +457,12 @@ func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff ef
 		m.stalled = true
 	case f.code == codeOffsetOutOfRange:
 		m.begin("", m.t.policy)
-	case f.code == codeUnknownLeaderEpoch:
-		m.backoff(now)
 	case f.code == codeCorruptMessage:
 		m.backoff(now)
 		eff.raise = &CorruptRecordError{TopicPartition: m.tp, Offset: m.ahead.Offset, Err: codeError(f.code)}
 	case retriable(f.code):
-		m.replica = -1
-		m.backoff(now)
-		eff.refresh = true
+		m.replica, m.interrupted = -1, true
+		eff = m.retry(f.code, f.err, now)
 	default:
 		m.backoff(now)
 		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: Known(m.ahead.Offset), Err: codeError(f.code)}
@@ -401,7 +477,7 @@ func (m *machine) damaged(offset int64, err error, now time.Time) (eff effects) 
 	return eff
 }
 
-// reply takes the answer to a question.
+// reply applies the response to the request in flight; other responses are ignored.
 func (m *machine) reply(a answer, now time.Time) (eff effects) {
 	if a.number != m.flight || m.flight == 0 {
 		return eff
@@ -418,9 +494,7 @@ func (m *machine) reply(a answer, now time.Time) (eff effects) {
 		m.lookup.unchecked = true
 		m.decide(now, &eff)
 	case a.err != nil || a.code != codeNone && retriable(a.code):
-		// An unknown epoch is one that the broker has not heard of yet: asking for metadata would not help it.
-		eff.refresh = a.code != codeUnknownLeaderEpoch
-		m.backoff(now)
+		eff = m.retry(a.code, a.err, now)
 		if m.lookup != nil {
 			m.lookup.restart()
 		}
@@ -448,14 +522,18 @@ func (m *machine) offset() Offset {
 	return Known(m.pos.Offset)
 }
 
-// found takes the coordinator's answer about the committed offset.
+// found applies the OffsetFetch response.
 func (m *machine) found(a answer, now time.Time, eff *effects) {
 	switch {
 	case a.err != nil || a.code != codeNone && retriable(a.code):
-		m.backoff(now)
+		*eff = m.retry(a.code, a.err, now)
 	case a.code != codeNone:
 		m.backoff(now)
 		eff.raise = &PartitionError{TopicPartition: m.tp, Err: codeError(a.code)}
+	case a.offset < 0 && differentTopics(m.previous.id, m.id):
+		m.settled()
+		m.has, m.pos, m.confirmed = true, m.previous.Position, confirmations
+		m.begin(CauseTopicRecreated, m.t.policy)
 	case a.offset < 0:
 		m.settled()
 		m.begin(CauseNoCommit, m.t.policy)
@@ -467,22 +545,26 @@ func (m *machine) found(a answer, now time.Time, eff *effects) {
 	}
 }
 
-// answered takes a leader's answer about an epoch, of a validation or of a lookup that checks.
+// answered applies the end offset of an epoch, from OffsetForLeaderEpoch or a diverging Fetch response.
 func (m *machine) answered(a answer, now time.Time, eff *effects) {
 	r, at, atMost := judge(m.pos, m.known, &m.history, m.asked, m.limit, a.offset, a.epoch)
 	switch r {
 	case askBelow:
 		m.asked, m.limit = orMinus(at.Epoch), at.Offset
 	case stands, unfamiliar:
-		if m.lookup != nil {
-			m.transient(now, eff)
-			return
-		}
-		m.state = fetching
-		if r == unfamiliar {
+		if r == unfamiliar || m.rollback.known {
 			ev := m.event(CauseHistoryDiffers, now)
 			ev.To, ev.AtMost = Known(m.pos), true
 			eff.events = append(eff.events, ev)
+		}
+		if a.epoch < orMinus(m.pos.Epoch) {
+			// The leader would report every fetch that carries the old epoch as diverging.
+			m.pos.Epoch, m.known = Known(a.epoch), false
+			m.rewind()
+		}
+		m.state, m.rollback = fetching, Epoch{}
+		if m.lookup != nil {
+			m.transient(now, eff)
 		}
 	case lost:
 		eff.discard = true
@@ -495,7 +577,7 @@ func (m *machine) answered(a answer, now time.Time, eff *effects) {
 			m.fail(&LogTruncationError{TopicPartition: m.tp, Position: m.pos})
 		}
 	case parts:
-		m.part(at, atMost, now, eff)
+		m.part(at, atMost || m.rollback.known, now, eff)
 	}
 }
 
@@ -538,7 +620,7 @@ func (m *machine) span(ev *ResetEvent) {
 	to, _ := ev.To.Get()
 	from, ok := ev.From.Get()
 	switch start, known := ev.LogStart.Get(); {
-	case !ok && known:
+	case known && (!ok || ev.Cause == CauseTopicRecreated):
 		ev.Skipped = max(0, to.Offset-start)
 	case ok:
 		ev.Skipped, ev.Repeated = max(0, to.Offset-from.Offset), max(0, from.Offset-to.Offset)

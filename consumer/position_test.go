@@ -55,7 +55,7 @@ func machineAt(t *tuning, leader leaderAndEpoch, pos Position) *machine {
 		t.retryBackoff, t.retryBackoffMax, t.transientLimit = time.Millisecond, time.Second, 30*time.Second
 	}
 	m := newMachine(tp0, t)
-	m.learn(leader, [16]byte{1}, time.Time{})
+	m.learn(leader, [16]byte{1})
 	m.restore(pos, true)
 	m.state = fetching
 	return m
@@ -70,7 +70,7 @@ func TestAnswersThatComeTooLate(t *testing.T) {
 	if !ok {
 		t.Fatal("not fetchable")
 	}
-	m.learn(leaderAndEpoch{2, epoch(6)}, [16]byte{1}, now)
+	m.learn(leaderAndEpoch{2, epoch(6)}, [16]byte{1})
 	q, ok, _ := m.want(now)
 	if !ok || q.kind != askEpochEnd || q.node != 2 || q.current != epoch(6) || q.epoch != 5 {
 		t.Fatalf("question %+v", q)
@@ -98,7 +98,7 @@ func TestOlderMetadataIsNotAskedAbout(t *testing.T) {
 		t.Fatal("the old leader is asked")
 	}
 	for range confirmations {
-		m.learn(leaderAndEpoch{1, epoch(5)}, [16]byte{1}, now)
+		m.learn(leaderAndEpoch{1, epoch(5)}, [16]byte{1})
 	}
 	if q, ok, _ := m.want(now); !ok || q.epoch != 7 {
 		t.Error("metadata that repeats itself is not believed")
@@ -124,7 +124,7 @@ func TestATransientRefusalIsAnErrorAfterAWhile(t *testing.T) {
 				t.Fatal("nothing is asked")
 			}
 			end := int64(0)
-			if q.kind == askEnd {
+			if q.kind != askStart {
 				end = 2000
 			}
 			eff := m.reply(answer{number: q.number, offset: end, epoch: 5}, now)
@@ -152,7 +152,7 @@ func TestATopicMadeAnewIsAnotherLog(t *testing.T) {
 	now := time.Now()
 	for _, policy := range []ResetPolicy{ResetEarliest, ResetNone} {
 		m := machineAt(&tuning{policy: policy}, leaderAndEpoch{1, epoch(0)}, Position{1000, epoch(0)})
-		if eff := m.learn(leaderAndEpoch{1, epoch(0)}, [16]byte{2}, now); !eff.discard {
+		if eff := m.learn(leaderAndEpoch{1, epoch(0)}, [16]byte{2}); !eff.discard {
 			t.Error("what was fetched of the old one is kept")
 		}
 		var events []ResetEvent

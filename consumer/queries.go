@@ -110,7 +110,7 @@ func (c *Consumer) leaders(ctx context.Context, questions map[TopicPartition]que
 	for tp := range questions {
 		topics = append(topics, tp.Topic)
 	}
-	if _, err := c.partitionCounts(ctx, topics); err != nil {
+	if _, err := c.loadMetadata(ctx, topics, false); err != nil {
 		return nil, err
 	}
 	byNode := map[int32][]asked{}
@@ -166,14 +166,14 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 		return committed, nil
 	}
 	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
-		answers, err := c.fetchCommitted(ctx, partitions)
+		answers, err := c.fetchCurrentCommits(ctx, partitions)
 		if err != nil {
 			return nil, &GroupError{c.o.GroupID, "fetch offsets", err}
 		}
 		var again error
 		for tp, a := range answers {
 			switch {
-			case retriable(a.code):
+			case retriable(a.code) || a.code == codeStaleMemberEpoch:
 				again = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
 			case a.code != codeNone:
 				return nil, &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
@@ -190,6 +190,38 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 		case <-time.After(wait):
 		}
 	}
+}
+
+// fetchCurrentCommits fetches committed offsets under the topics' current IDs. Topics that do not exist are omitted.
+func (c *Consumer) fetchCurrentCommits(ctx context.Context, tps []TopicPartition) (map[TopicPartition]answer, error) {
+	resp, err := c.loadMetadata(ctx, topicsOf(tps), false)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range resp.Topics {
+		if t.Topic != nil && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
+			return nil, &PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: codeError(t.ErrorCode)}
+		}
+	}
+	ids := map[TopicPartition][16]byte{}
+	c.mu.Lock()
+	for _, tp := range tps {
+		if t := c.cluster.topics[tp.Topic]; t != nil {
+			ids[tp] = t.id
+		}
+	}
+	c.mu.Unlock()
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	return c.fetchCommitted(ctx, ids)
+}
+
+func topicsOf(partitions []TopicPartition) (topics []string) {
+	for _, tp := range partitions {
+		topics = append(topics, tp.Topic)
+	}
+	return topics
 }
 
 // Lag is how many offsets lie between the positions of partitions and the ends of their logs, which are asked for. A

@@ -15,8 +15,7 @@ type Header struct {
 	Value []byte // nil is null
 }
 
-// Record is a record as it was read. It and the bytes it points to are valid in the step of the loop that was given it;
-// Clone makes a copy that lasts.
+// Record is a consumed record. The program may keep and modify it, unless Options.ReuseRecords is set.
 type Record struct {
 	Topic       string
 	Partition   int32
@@ -27,6 +26,8 @@ type Record struct {
 	Key         []byte    // nil is null
 	Value       []byte    // nil is null
 	Headers     []Header
+
+	topicID [16]byte
 }
 
 // TopicPartition is where the record is.
@@ -55,6 +56,51 @@ func (r *Record) Clone() *Record {
 	return &clone
 }
 
+// recordArena copies records into shared blocks, which avoids allocations per record. The blocks are small, so a
+// record that is kept does not retain a whole fetch response.
+type recordArena struct {
+	records []Record
+	headers []Header
+	bytes   []byte
+}
+
+// clone copies r. more is the number of records expected from r on, and sizes new blocks.
+func (a *recordArena) clone(r *Record, more int) *Record {
+	more = min(more, 64)
+	size := len(r.Key) + len(r.Value)
+	for _, h := range r.Headers {
+		size += len(h.Key) + len(h.Value)
+	}
+	block := min(more*size, 16<<10)
+	clone := &carve(&a.records, 1, more)[0]
+	*clone = *r
+	clone.Key, clone.Value, clone.Headers = a.copy(r.Key, block), a.copy(r.Value, block), nil
+	if n := len(r.Headers); n > 0 {
+		clone.Headers = carve(&a.headers, n, min(more*n, 256))
+		for i, h := range r.Headers {
+			clone.Headers[i] = Header{a.copy(h.Key, block), a.copy(h.Value, block)}
+		}
+	}
+	return clone
+}
+
+func (a *recordArena) copy(b []byte, block int) []byte {
+	if len(b) == 0 {
+		return bytes.Clone(b) // null and empty differ
+	}
+	return append(carve(&a.bytes, len(b), block)[:0], b...)
+}
+
+// carve takes n elements from free, which is replaced by a new block if it is too short.
+func carve[T any](free *[]T, n, block int) []T {
+	if len(*free) < n {
+		*free = make([]T, max(n, block))
+	}
+	taken := (*free)[:n:n]
+	*free = (*free)[n:]
+	return taken
+}
+
 // Fetch is what one Poll returned: whole batches, or parts of them. Positions follow the loops over its records: what
 // no loop takes comes again with the next Poll, which ends the Fetch.
 type Fetch struct {
@@ -62,7 +108,8 @@ type Fetch struct {
 	parts []*Batch
 }
 
-// Records walks the records, partition by partition. Each is valid until the next.
+// Records iterates over the records not yet taken, partition by partition. The records of a partition end early when
+// its position is moved or the partition is lost.
 func (f *Fetch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		var r Record
@@ -87,9 +134,11 @@ func (f *Fetch) Batches() iter.Seq[*Batch] {
 
 // Batch is records of one partition that were appended together, or a part of them.
 type Batch struct {
-	c    *Consumer
-	p    *partition
-	void *atomic.Bool // set when the partition was moved or given away
+	c       *Consumer
+	p       *partition
+	void    *atomic.Bool // set when the partition was moved or given away
+	prev    *Batch       // the preceding batch of the partition in the Fetch that has records, or nil
+	topicID [16]byte
 	chunk
 	taken   atomic.Int64 // up to where a loop took it
 	settled int64        // up to where the position knows of it
@@ -130,7 +179,8 @@ func (b *Batch) LeaderEpoch() Epoch { return fromWire(b.epoch) }
 // Next is the position after the batch.
 func (b *Batch) Next() Position { return Position{b.to, fromWire(b.epoch)} }
 
-// Records walks the records. Each is valid until the next.
+// Records iterates over the records not yet taken. It yields nothing while an earlier batch of the same partition has
+// records left, so that offsets are delivered in order; the next Poll returns both again.
 func (b *Batch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		var r Record
@@ -138,16 +188,17 @@ func (b *Batch) Records() iter.Seq[*Record] {
 	}
 }
 
-// each hands out what no loop has taken yet, in r, until yield says stop.
+// each yields the records not yet taken, decoding them into r. It returns false if yield did.
 func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
-	if b.skip || b.void.Load() {
+	if b.skip || b.void.Load() || b.prev != nil && b.prev.taken.Load() < b.prev.to {
 		return true
 	}
 	from := b.taken.Load()
 	if from >= b.to {
 		return true
 	}
-	r.Topic, r.Partition, r.LeaderEpoch = b.p.tp.Topic, b.p.tp.Partition, fromWire(b.epoch)
+	var arena recordArena
+	r.Topic, r.Partition, r.LeaderEpoch, r.topicID = b.p.tp.Topic, b.p.tp.Partition, fromWire(b.epoch), b.topicID
 	r.AppendTime = b.batch.TimestampType() == record.LogAppendTime
 	it := record.NewRecordIterator(b.batch, record.Limits{})
 	defer it.Close()
@@ -173,10 +224,15 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 		for _, h := range raw.Headers {
 			r.Headers = append(r.Headers, Header(h))
 		}
+		out := r
+		if !b.c.o.ReuseRecords {
+			out = arena.clone(r, int(b.to-offset))
+		}
 		b.taken.Store(offset + 1)
-		if !yield(r) {
+		if !yield(out) {
 			return false
 		}
+		from = b.taken.Load() // a nested loop may have taken more
 	}
 	if err := it.Err(); err != nil {
 		b.c.damaged(b, err)

@@ -44,14 +44,16 @@ func fetchOf(b []byte) *Fetch {
 	return f
 }
 
-func TestRecordsCostNoAllocation(t *testing.T) {
+func TestReusedRecordsCostNoAllocation(t *testing.T) {
 	// A walk over batches, plain and compressed, allocates nothing for a record: the count is the same for ten times as many.
 	for _, codec := range []record.Codec{record.None, record.LZ4, record.Snappy} {
 		few, many := batchesOf(4, 100, codec), batchesOf(4, 1000, codec)
 		allocations := func(b []byte) float64 {
 			return testing.AllocsPerRun(20, func() {
 				n := 0
-				for r := range fetchOf(b).Records() {
+				f := fetchOf(b)
+				f.c.o.ReuseRecords = true
+				for r := range f.Records() {
 					n += len(r.Value) + len(r.Headers)
 				}
 				if n == 0 {
@@ -66,11 +68,11 @@ func TestRecordsCostNoAllocation(t *testing.T) {
 }
 
 func TestRecordsAreWhatWasWritten(t *testing.T) {
-	// Offsets, epochs, times, keys, values and headers come as they were written; a clone lasts.
+	// Offsets, epochs, times, keys, values and headers come as they were written; records are safe to keep.
 	t.Parallel()
 	var kept []*Record
 	for r := range fetchOf(batchesOf(2, 3, record.Zstd)).Records() {
-		kept = append(kept, r.Clone())
+		kept = append(kept, r)
 	}
 	if len(kept) != 6 {
 		t.Fatalf("%d records", len(kept))

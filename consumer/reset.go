@@ -128,7 +128,7 @@ const (
 	// CauseTopicRecreated: the topic was deleted and made anew.
 	CauseTopicRecreated Cause = "topic-recreated"
 	// CauseHistoryDiffers: the log is long enough, but its history below the position is not the one that was consumed,
-	// and where they part is not known. The position is not moved.
+	// and where they part is not known; or the leader epoch went back, so it cannot be verified. The position is kept.
 	CauseHistoryDiffers Cause = "history-differs"
 	// CauseNoRecordYet: there is no record as young as the policy's duration yet. It is waited for.
 	CauseNoRecordYet Cause = "no-record-yet"
@@ -162,7 +162,9 @@ type ResetEvent struct {
 }
 
 // Moved says whether the position is another than before.
-func (e ResetEvent) Moved() bool { return e.To.known && e.To != e.From }
+func (e ResetEvent) Moved() bool {
+	return e.To.known && (e.To != e.From || e.Cause == CauseTopicRecreated)
+}
 
 // String is the event in one line.
 func (e ResetEvent) String() string {

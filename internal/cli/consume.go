@@ -88,6 +88,7 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 		return shared, err
 	}
 	shared.MaxPollRecords, shared.DisableAutoCommit, shared.Logger = 5000, true, slog.New(slog.DiscardHandler)
+	shared.ReuseRecords = true
 	switch at.kind {
 	case fromEarliest:
 		shared.Reset = consumer.ResetEarliest
@@ -162,7 +163,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	}
 	ctx, cancel := d.guard(ctx)
 	defer cancel()
-	r := &reading{o: &o, c: c, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	r := &reading{o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
 	err = r.run(ctx)
 	switch {
 	case cmd.Context().Err() != nil:
@@ -177,6 +178,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 type reading struct {
 	o        *consumeOptions
 	c        *consumer.Consumer
+	notes    io.Writer
 	progress *progress
 	print    func(io.Writer, *kgo.Record) error
 	out      *bufio.Writer
@@ -255,6 +257,9 @@ func (r *reading) mend(ctx context.Context, err error) error {
 		return r.c.SeekToEnd(none.TopicPartition)
 	case errors.As(err, &out):
 		return r.c.SeekToNearest(out.TopicPartition)
+	case errors.Is(err, consumer.ErrUnavailable):
+		fmt.Fprintf(r.notes, "note: %v\n", err)
+		return nil
 	}
 	return err
 }
@@ -289,7 +294,12 @@ func (r *reading) commit(ctx context.Context, positions map[consumer.TopicPartit
 	// What was printed is committed also when the caller has just interrupted us.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
-	return r.c.CommitPositions(ctx, positions)
+	err := r.c.CommitPositions(ctx, positions)
+	if errors.Is(err, consumer.ErrStalePosition) {
+		fmt.Fprintf(r.notes, "note: %v\n", err)
+		return nil
+	}
+	return err
 }
 
 // lookUp finds where every partition begins and ends now, and where reading starts.

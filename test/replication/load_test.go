@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -98,6 +99,9 @@ func (l *load) startReader(group string) {
 	l.readers.Go(func() {
 		defer reader.Close(ctx)
 		for r, err := range reader.Records(ctx) {
+			if errors.As(err, new(*consumer.CommitError)) || errors.Is(err, consumer.ErrUnavailable) {
+				continue // expected while nodes are down
+			}
 			if err != nil {
 				if ctx.Err() == nil {
 					l.t.Errorf("reader %q: %v", group, err)

@@ -91,7 +91,7 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		set = append(set, "process.roles=broker", fmt.Sprintf("listeners=PLAINTEXT://n%d:9092", id))
 	}
 	set = append(set, "controller.listener.names=CONTROLLER")
-	c, _, err := config.Parse(config.Sources{Set: set})
+	c, _, err := config.Parse(config.Sources{Set: append(set, w.settings...)})
 	if err != nil {
 		panic(err)
 	}

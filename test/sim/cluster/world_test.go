@@ -22,7 +22,8 @@ type world struct {
 	seed        uint64
 	rng         *rand.Rand // of the faults; the main goroutine's
 	controllers int
-	eligible    bool // eligible leader replicas are kept
+	settings    []string // override those of nodeConfig
+	eligible    bool     // eligible leader replicas are kept
 	net         *network
 	hosts       []*host
 	lines       *lines

@@ -1,0 +1,291 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	stele "github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// fixture is a three-node cluster in virtual time for tests of the consumer package. Node 1 is the controller; nodes 2
+// and 3 hold the test topics. Its operations must not run concurrently.
+type fixture struct {
+	t      *testing.T
+	w      *world
+	client *client
+	topics map[string][]*modelLog
+	// records holds every record written, indexed by the ID in its value.
+	records []*modelRecord
+}
+
+// modelLog is the expected content of a partition. A recreated topic gets new ones.
+type modelLog struct {
+	created time.Time
+	records []*modelRecord // by offset
+	start   int64
+}
+
+type modelRecord struct {
+	log    *modelLog
+	offset int64
+	parent *modelRecord // the preceding record in the log when this one was appended
+}
+
+func withFixture(t *testing.T, seed uint64, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(seed, newCoverage())
+		w.controllers, w.hosts = 1, w.hosts[:3]
+		w.settings = []string{
+			"min.insync.replicas=1", "unclean.leader.election.enable=true", "auto.leader.rebalance.enable=false",
+		}
+		f := &fixture{t: t, w: w, client: w.newClient("fixture", 1), topics: map[string][]*modelLog{}}
+		t.Cleanup(func() {
+			f.client.close()
+			w.end()
+			time.Sleep(time.Minute) // timers of closed clients expire
+			if t.Failed() {
+				file := filepath.Join(os.TempDir(), strings.ReplaceAll(t.Name(), "/", "-")+".log")
+				_ = os.WriteFile(file, []byte(w.lines.dump()), 0o644)
+				t.Logf("log lines are in %s", file)
+			}
+		})
+		f.start(1, 2, 3)
+		f.retry("create the offsets topic", func() error {
+			resp, err := request[*kmsg.FindCoordinatorResponse](f, 1,
+				&kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{"g"}})
+			if err != nil {
+				return err
+			}
+			return kerr.ErrorForCode(resp.Coordinators[0].ErrorCode)
+		})
+		test(f)
+	})
+}
+
+// within calls try until it succeeds or the limit has passed, and returns its last result.
+func within(limit time.Duration, try func() error) error {
+	for deadline := time.Now().Add(limit); ; time.Sleep(100 * time.Millisecond) {
+		if err := try(); err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
+
+func (f *fixture) retry(operation string, try func() error) {
+	f.t.Helper()
+	f.w.lines.say("%s", operation)
+	if err := within(time.Minute, try); err != nil {
+		f.t.Fatalf("%s: %v", operation, err)
+	}
+}
+
+func request[R kmsg.Response](f *fixture, node int32, req kmsg.Request) (R, error) {
+	resp, err := f.client.ask(context.Background(), int(node), time.Minute, req)
+	typed, _ := resp.(R)
+	return typed, err
+}
+
+func (f *fixture) start(nodes ...int) {
+	for _, id := range nodes {
+		f.w.hosts[id-1].start()
+	}
+	f.retry(fmt.Sprint("start nodes ", nodes), func() error {
+		for _, id := range nodes {
+			if l := f.w.hosts[id-1].now(); l == nil || !l.ready.Load() {
+				return fmt.Errorf("node %d is not ready", id)
+			}
+		}
+		return nil
+	})
+}
+
+// never is a restart delay that outlasts every test.
+const never = 1000 * time.Hour
+
+// stop shuts a node down cleanly.
+func (f *fixture) stop(node int) {
+	f.w.lines.say("stop node %d", node)
+	f.w.hosts[node-1].stop(never)
+}
+
+func (f *fixture) kill(nodes ...int) {
+	f.w.lines.say("kill nodes %v", nodes)
+	for _, id := range nodes {
+		h := f.w.hosts[id-1]
+		h.crash(h.now(), vfs.LoseNothing, false, never)
+	}
+}
+
+// backup copies the disks of all nodes. restore restarts the cluster from the copies.
+func (f *fixture) backup() (restore func()) {
+	var disks []*vfs.Mem
+	synctest.Wait()
+	for _, h := range f.w.hosts {
+		disks = append(disks, h.disks.CrashClone(vfs.LoseNothing, 0))
+	}
+	return func() {
+		f.kill(1, 2, 3)
+		for i, h := range f.w.hosts {
+			h.mu.Lock()
+			h.disks = disks[i]
+			h.mu.Unlock()
+		}
+		f.start(1, 2, 3)
+	}
+}
+
+// describe returns the metadata of a topic whose partitions all have a leader and at least inSync in-sync replicas.
+func (f *fixture) describe(topic string, inSync int) (t kmsg.MetadataResponseTopic, err error) {
+	req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}}
+	resp, err := request[*kmsg.MetadataResponse](f, 1, req)
+	if err != nil {
+		return t, err
+	}
+	if t = resp.Topics[0]; len(t.Partitions) < len(f.topics[topic]) {
+		return t, errors.New("partitions are missing")
+	}
+	for _, p := range t.Partitions {
+		if p.Leader < 0 || len(p.ISR) < inSync {
+			return t, fmt.Errorf("partition %d has leader %d and ISR %v", p.Partition, p.Leader, p.ISR)
+		}
+	}
+	return t, nil
+}
+
+func (f *fixture) awaitISR() {
+	for topic := range f.topics {
+		f.retry("await the ISR of "+topic, func() error { _, err := f.describe(topic, 2); return err })
+	}
+}
+
+// replicasFor alternates the preferred leader between nodes 2 and 3.
+func replicasFor(partition int) []int32 {
+	return []int32{int32(2 + partition%2), int32(3 - partition%2)}
+}
+
+func (f *fixture) create(topic string, partitions int) {
+	t := kmsg.CreateTopicsRequestTopic{Topic: topic, NumPartitions: -1, ReplicationFactor: -1}
+	for p := range partitions {
+		t.ReplicaAssignment = append(t.ReplicaAssignment,
+			kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(p), Replicas: replicasFor(p)})
+		f.topics[topic] = append(f.topics[topic], &modelLog{created: time.Now()})
+	}
+	f.retry(fmt.Sprintf("create %s with %d partitions", topic, partitions), func() error {
+		req := &kmsg.CreateTopicsRequest{TimeoutMillis: 30000, Topics: []kmsg.CreateTopicsRequestTopic{t}}
+		resp, err := request[*kmsg.CreateTopicsResponse](f, 1, req)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
+	})
+}
+
+func (f *fixture) delete(topic string) {
+	delete(f.topics, topic)
+	f.retry("delete "+topic, func() error {
+		req := &kmsg.DeleteTopicsRequest{TimeoutMillis: 30000, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: &topic}}}
+		resp, err := request[*kmsg.DeleteTopicsResponse](f, 1, req)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
+	})
+}
+
+func (f *fixture) addPartition(topic string) {
+	n := len(f.topics[topic])
+	f.topics[topic] = append(f.topics[topic], &modelLog{created: time.Now()})
+	req := &kmsg.CreatePartitionsRequest{TimeoutMillis: 30000, Topics: []kmsg.CreatePartitionsRequestTopic{{
+		Topic: topic, Count: int32(n + 1),
+		Assignment: []kmsg.CreatePartitionsRequestTopicAssignment{{Replicas: replicasFor(n)}},
+	}}}
+	f.retry("add a partition to "+topic, func() error {
+		resp, err := request[*kmsg.CreatePartitionsResponse](f, 1, req)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.Topics[0].ErrorCode)
+	})
+}
+
+// write appends one batch of n records. The base offset in the response shows whether the log was truncated.
+func (f *fixture) write(topic string, partition, n int) {
+	var ids []uint64
+	for i := range n {
+		ids = append(ids, uint64(len(f.records)+i))
+	}
+	batch := buildBatch(ids, -1, -1, -1, time.Now().UnixMilli())
+	var base int64
+	f.retry(fmt.Sprintf("write %d records to %s-%d", n, topic, partition), func() error {
+		t, err := f.describe(topic, 1)
+		if err != nil {
+			return err
+		}
+		req := &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 50000, Topics: []kmsg.ProduceRequestTopic{{
+			Topic: topic, TopicID: t.TopicID,
+			Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: int32(partition), Records: batch}},
+		}}}
+		resp, err := request[*kmsg.ProduceResponse](f, t.Partitions[partition].Leader, req)
+		if err != nil {
+			return err
+		}
+		base = resp.Topics[0].Partitions[0].BaseOffset
+		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+	})
+	l := f.topics[topic][partition]
+	l.records = l.records[:base]
+	for offset := base; offset < base+int64(n); offset++ {
+		r := &modelRecord{log: l, offset: offset}
+		if offset > 0 {
+			r.parent = l.records[offset-1]
+		}
+		l.records, f.records = append(l.records, r), append(f.records, r)
+	}
+}
+
+func (f *fixture) deleteRecords(topic string, partition int, before int64) {
+	f.topics[topic][partition].start = max(f.topics[topic][partition].start, before)
+	req := &kmsg.DeleteRecordsRequest{TimeoutMillis: 30000, Topics: []kmsg.DeleteRecordsRequestTopic{{
+		Topic: topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Partition: int32(partition), Offset: before}},
+	}}}
+	f.retry(fmt.Sprintf("delete records of %s-%d before %d", topic, partition, before), func() error {
+		t, err := f.describe(topic, 1)
+		if err != nil {
+			return err
+		}
+		resp, err := request[*kmsg.DeleteRecordsResponse](f, t.Partitions[partition].Leader, req)
+		if err != nil {
+			return err
+		}
+		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
+	})
+}
+
+// open creates a consumer that is closed with the test.
+func (f *fixture) open(o stele.Options) *stele.Consumer {
+	o.BootstrapServers, o.Dialer = []string{"n1:9092"}, f.w.net.attach(clientHost).dial
+	o.Logger = slog.New(&lineHandler{l: f.w.lines, who: o.ClientID})
+	c, err := stele.New(o)
+	f.must(err)
+	f.t.Cleanup(func() { _ = c.Close(context.Background()) })
+	return c
+}
+
+func (f *fixture) must(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}

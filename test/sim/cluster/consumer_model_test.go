@@ -1,0 +1,405 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"iter"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	stele "github.com/stelelog/stele/consumer"
+)
+
+// TestConsumerModel runs a group of real consumers with different subscriptions against real nodes. The members inject
+// cluster events between the records of a Poll.
+//
+// Safety: each delivered record is the successor of the one that the group received before it, unless a reset event, a
+// lost partition or a commit error announced otherwise. Liveness: after each round, all readable records of subscribed
+// topics are delivered within deliveryBound. SEED is the first seed and SEEDS their number. A seed fixes the
+// configuration and the random choices, but not goroutine scheduling.
+func TestConsumerModel(t *testing.T) {
+	for i := range number("SEEDS", 8) {
+		seed := uint64(number("SEED", 1) + i)
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { withFixture(t, seed, runConsumerModel) })
+	}
+}
+
+const (
+	// deliveryBound covers one session timeout and a rebalance. It is far below the default metadata.max.age.ms.
+	deliveryBound   = 90 * time.Second
+	maxPollInterval = 40 * time.Second
+)
+
+var modelTopics = []string{"a", "b", "c"}
+
+type consumerModel struct {
+	*fixture
+	options stele.Options
+	wg      sync.WaitGroup
+
+	// permit guards the fixture and the fields below. It is a channel because waiting for a mutex stops virtual time.
+	permit  chan struct{}
+	rng     *rand.Rand
+	members []*modelMember
+	budget  int // events left in this round
+	stopped int // the node that is down, or 0
+	joined  int
+	midPoll int // events injected between records
+
+	mu         sync.Mutex
+	deliveries []delivery
+	resets     []stele.ResetEvent
+}
+
+type delivery struct {
+	record *stele.Record
+	at     time.Time
+	owner  *ownership
+}
+
+// ownership is one assignment of a partition to a member.
+type ownership struct {
+	uncommitted bool // OnLost or a commit error announced that its records may be delivered again
+}
+
+type modelMember struct {
+	*stele.Consumer
+	name   string
+	topics []string
+	cancel context.CancelFunc
+	rng    *rand.Rand
+	// owned and revoked hold the current and the previous ownership of each partition.
+	owned, revoked map[stele.TopicPartition]*ownership
+}
+
+func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+func runConsumerModel(f *fixture) {
+	m := &consumerModel{fixture: f, rng: f.w.rng, permit: make(chan struct{}, 1)}
+	m.options = stele.Options{
+		GroupID: "g", MaxPollInterval: maxPollInterval, FetchMaxWait: 2 * time.Second,
+		Protocol: []stele.Protocol{stele.Classic, stele.ConsumerProtocol}[f.w.seed%2],
+		Assignors: []stele.Assignor{pick(m.rng,
+			stele.RangeAssignor, stele.RoundRobinAssignor, stele.StickyAssignor, stele.CooperativeStickyAssignor)},
+		MetadataMaxAge: pick(m.rng, 0, 15*time.Second),
+	}
+	f.w.lines.say("options: %+v", m.options)
+	defer m.checkSafety()
+	defer m.wg.Wait()
+	defer m.exclusively(func() {
+		m.budget = 0
+		for _, member := range m.members {
+			member.cancel()
+		}
+	})
+	m.exclusively(func() {
+		f.create("a", 2)
+		f.create("b", 3)
+		m.join()
+		m.join()
+	})
+	for range 6 {
+		m.round()
+	}
+}
+
+func (m *consumerModel) exclusively(do func()) {
+	m.permit <- struct{}{}
+	defer func() { <-m.permit }()
+	do()
+}
+
+// round writes records while the members inject events, and then checks liveness.
+func (m *consumerModel) round() {
+	m.exclusively(func() { m.budget = 8 })
+	for range 6 {
+		m.exclusively(func() {
+			m.writeAll()
+			if m.rng.IntN(6) == 0 {
+				m.clusterEvent()
+			}
+		})
+		time.Sleep(2 * time.Second)
+	}
+	m.exclusively(func() {
+		m.budget = 0
+		if err := within(deliveryBound, m.undelivered); err != nil {
+			m.w.lines.say("FAILED: %v", err)
+			m.t.Fatal(err)
+		}
+	})
+}
+
+func (m *consumerModel) writeAll() {
+	for _, topic := range modelTopics {
+		for p := range m.topics[topic] {
+			m.write(topic, p, 1+m.rng.IntN(8))
+		}
+	}
+}
+
+func (m *consumerModel) clusterEvent() {
+	topic := pick(m.rng, modelTopics...)
+	logs := m.topics[topic]
+	switch n := m.rng.IntN(12); {
+	case n < 4:
+		m.election()
+	case logs == nil:
+		m.create(topic, 1+m.rng.IntN(3))
+	case n < 6 && m.stopped == 0:
+		m.writeAll()
+		p := m.rng.IntN(len(logs))
+		m.deleteRecords(topic, p, int64(max(0, len(logs[p].records)-m.rng.IntN(6))))
+	case n == 6:
+		m.delete(topic)
+		time.Sleep(pick(m.rng, 0, 0, 7*time.Second))
+		m.create(topic, 1+m.rng.IntN(3))
+		m.writeAll()
+	case n == 7 && m.options.MetadataMaxAge != 0: // only the periodic refresh finds added partitions
+		m.addPartition(topic)
+	case n == 8 && len(m.members) < 4:
+		m.join()
+	case n == 9 && len(m.members) > 1:
+		m.members[0].cancel()
+		m.members = m.members[1:]
+	case n == 10:
+		member := pick(m.rng, m.members...)
+		member.topics = m.randomTopics()
+		m.w.lines.say("%s subscribes to %v", member.name, member.topics)
+		m.must(member.Subscribe(member.topics...))
+	default:
+		m.w.net.reset(clientHost, 1+m.rng.IntN(3))
+	}
+}
+
+// election stops one of the two data nodes, or starts the stopped one. In the second case it usually stops the other
+// node first, which causes an unclean election that truncates the records written in between.
+func (m *consumerModel) election() {
+	switch {
+	case m.stopped == 0:
+		m.stopped = pick(m.rng, 2, 3)
+		m.stop(m.stopped)
+	case m.rng.IntN(3) == 0:
+		m.start(m.stopped)
+		m.stopped = 0
+		m.awaitISR()
+	default:
+		m.kill(5 - m.stopped)
+		m.start(m.stopped)
+		m.stopped = 5 - m.stopped
+		m.writeAll()
+		m.writeAll()
+		m.start(m.stopped)
+		m.stopped = 0
+		m.awaitISR()
+	}
+	m.writeAll()
+}
+
+func (m *consumerModel) randomTopics() (topics []string) {
+	for _, i := range m.rng.Perm(len(modelTopics))[:1+m.rng.IntN(len(modelTopics))] {
+		topics = append(topics, modelTopics[i])
+	}
+	return topics
+}
+
+func (m *consumerModel) join() {
+	m.joined++
+	ctx, cancel := context.WithCancel(context.Background())
+	member := &modelMember{
+		name: fmt.Sprint("m", m.joined), topics: m.randomTopics(), cancel: cancel,
+		rng:   rand.New(rand.NewPCG(m.w.seed, uint64(m.joined))),
+		owned: map[stele.TopicPartition]*ownership{}, revoked: map[stele.TopicPartition]*ownership{},
+	}
+	o := m.options
+	o.ClientID, o.Topics, o.CheckOnFetch = member.name, member.topics, m.rng.IntN(3) == 0
+	o.Reset = pick(m.rng, stele.ResetEarliest, stele.ResetNone)
+	o.MaxPollRecords, o.MaxPartitionFetchBytes = pick(m.rng, 3, 500, 500), pick[int32](m.rng, 0, 200)
+	o.AutoCommitInterval = pick(m.rng, time.Second, time.Minute)
+	o.OnReset = func(ev stele.ResetEvent) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		ev.Time = time.Now()
+		m.resets = append(m.resets, ev)
+	}
+	callback := func(name string, apply func(stele.TopicPartition)) func(context.Context, []stele.TopicPartition) {
+		return func(_ context.Context, partitions []stele.TopicPartition) {
+			m.w.lines.say("%s: %s %v", member.name, name, partitions)
+			for _, tp := range partitions {
+				apply(tp)
+			}
+		}
+	}
+	release := func(tp stele.TopicPartition) { member.revoked[tp], member.owned[tp] = member.owned[tp], nil }
+	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) { member.owned[tp] = &ownership{} })
+	o.OnRevoked = callback("revoked", release)
+	o.OnLost = callback("lost", func(tp stele.TopicPartition) { member.owned[tp].uncommitted = true; release(tp) })
+	m.w.lines.say("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
+	member.Consumer = m.open(o)
+	m.members = append(m.members, member)
+	m.wg.Go(func() { m.consume(ctx, member) })
+}
+
+func (m *consumerModel) consume(ctx context.Context, member *modelMember) {
+	for ctx.Err() == nil && !m.t.Failed() {
+		limited, cancel := context.WithTimeout(ctx, pick(member.rng, time.Microsecond, time.Second, time.Hour))
+		fetch, err := member.Poll(limited)
+		switch {
+		case err != nil && err == limited.Err():
+		case err != nil:
+			m.handleError(member, err)
+		case member.rng.IntN(3) == 0:
+			for batch := range fetch.Batches() {
+				m.process(member, batch.Records())
+			}
+		default:
+			m.process(member, fetch.Records())
+		}
+		cancel()
+	}
+	if err := member.Close(context.Background()); err != nil {
+		m.handleError(member, err)
+	}
+}
+
+func (m *consumerModel) handleError(member *modelMember, err error) {
+	m.w.lines.say("%s: %v", member.name, err)
+	if e, ok := errors.AsType[*stele.OffsetOutOfRangeError](err); ok {
+		_ = member.SeekToNearest(e.TopicPartition) // fails if the partition was lost meanwhile
+	} else if e, ok := errors.AsType[*stele.NoOffsetError](err); ok {
+		_ = member.SeekToNearest(e.TopicPartition)
+	} else if e, ok := errors.AsType[*stele.CommitError](err); ok {
+		for tp := range e.Failed {
+			for _, owner := range []*ownership{member.owned[tp], member.revoked[tp]} {
+				if owner != nil {
+					owner.uncommitted = true
+				}
+			}
+		}
+	} else if !errors.Is(err, stele.ErrUnavailable) {
+		m.t.Errorf("%s: %v", member.name, err)
+	}
+}
+
+func (m *consumerModel) process(member *modelMember, records iter.Seq[*stele.Record]) {
+	for r := range records {
+		tp := r.TopicPartition()
+		m.w.lines.say("%s: %v %d@%v", member.name, tp, r.Offset, r.LeaderEpoch)
+		m.mu.Lock()
+		m.deliveries = append(m.deliveries, delivery{r, time.Now(), member.owned[tp]})
+		m.mu.Unlock()
+		time.Sleep(10 * time.Millisecond)
+		switch n := member.rng.IntN(100); {
+		case n < 15:
+			m.inject(member, r)
+		case n < 18:
+			return
+		}
+	}
+}
+
+// inject runs one event after a record, unless another is running or the round's budget is spent.
+func (m *consumerModel) inject(member *modelMember, r *stele.Record) {
+	select {
+	case m.permit <- struct{}{}:
+		defer func() { <-m.permit }()
+	default:
+		return
+	}
+	if m.budget == 0 {
+		return
+	}
+	m.budget--
+	m.midPoll++
+	switch tp := r.TopicPartition(); m.rng.IntN(24) {
+	case 0:
+		time.Sleep(maxPollInterval + 10*time.Second)
+	case 1, 2:
+		member.Pause(tp)
+		m.wg.Go(func() { time.Sleep(10 * time.Second); member.Resume(tp) })
+	case 3:
+		_ = member.SeekToBeginning(tp) // fails if the partition was lost meanwhile
+	case 4, 5:
+		m.clusterEvent()
+		m.w.lines.say("%s commits %v %v: %v", member.name, tp, r.Next(), member.CommitRecords(m.t.Context(), r))
+	default:
+		m.clusterEvent()
+		time.Sleep(pick(m.rng, 0, 200*time.Millisecond, 4*time.Second))
+	}
+}
+
+func (m *consumerModel) written(d delivery) *modelRecord {
+	return m.records[binary.BigEndian.Uint64(d.record.Value)]
+}
+
+// undelivered returns an error that names a readable record of a subscribed topic that no member has received.
+func (m *consumerModel) undelivered() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delivered := map[*modelRecord]bool{}
+	for _, d := range m.deliveries {
+		delivered[m.written(d)] = true
+	}
+	for _, member := range m.members {
+		for _, topic := range member.topics {
+			for p, l := range m.topics[topic] {
+				tp := stele.TopicPartition{Topic: topic, Partition: int32(p)}
+				for _, r := range l.records[l.start:] {
+					// An AtMost event announces that the log may differ below the position.
+					excuses := func(ev stele.ResetEvent, to int64) bool { return ev.AtMost && to > r.offset }
+					if !delivered[r] && !m.announced(tp, l.created, excuses) {
+						return fmt.Errorf("offset %d of %v was not delivered", r.offset, tp)
+					}
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// announced reports whether a matching reset event for the partition was received at or after since.
+func (m *consumerModel) announced(
+	tp stele.TopicPartition, since time.Time, match func(ev stele.ResetEvent, to int64) bool,
+) bool {
+	return slices.ContainsFunc(m.resets, func(ev stele.ResetEvent) bool {
+		to, ok := ev.To.Get()
+		return ok && ev.TopicPartition == tp && !ev.Time.Before(since) && match(ev, to.Offset)
+	})
+}
+
+func (m *consumerModel) checkSafety() {
+	previous := map[*modelLog]delivery{}
+	for _, d := range m.deliveries {
+		r, tp := m.written(d), d.record.TopicPartition()
+		if d.owner == nil || r.offset != d.record.Offset {
+			m.t.Fatalf("%v: offset %d delivered as %d to owner %v", tp, r.offset, d.record.Offset, d.owner)
+		}
+		prev, ok := previous[r.log]
+		previous[r.log] = d
+		since, next := r.log.created, int64(0)
+		if ok {
+			since, next = prev.at, prev.record.Offset+1
+		}
+		switch {
+		case ok && r.parent == m.written(prev):
+		case ok && prev.owner.uncommitted: // the group resumes at its last commit; undelivered finds any gap
+		case ok && r.offset == next && r.offset <= r.log.start: // DeleteRecords erased the evidence of a truncation
+		case m.announced(tp, since, func(ev stele.ResetEvent, to int64) bool {
+			return to == r.offset && !ev.Time.After(d.at)
+		}):
+		default:
+			m.t.Fatalf("%v at %.4f: offset %d is not the successor of the record delivered before (next offset %d)",
+				tp, d.at.Sub(m.w.lines.began).Seconds(), r.offset, next)
+		}
+	}
+	causes := map[stele.Cause]int{}
+	for _, ev := range m.resets {
+		causes[ev.Cause]++
+	}
+	m.t.Logf("%d records, %d events inside a Poll, resets %v", len(m.deliveries), m.midPoll, causes)
+}
