@@ -161,8 +161,7 @@ func (c *Consumer) prepare(
 		}
 		e := commitEntry{boundPosition: to, p: p, sequence: c.commits}
 		fill(&e.id, p.m.id)
-		valid := p.m.committable() || p.m.state == awaitValidation && !p.m.rollback.known
-		e.stale = c.cluster.rewritten[tp.Topic] && (!valid || to.Offset > p.m.pos.Offset)
+		e.stale = c.cluster.rewritten[tp.Topic] && (!p.m.committable() || to.Offset > p.m.pos.Offset)
 		if text, ok := o.metadata.Get(); ok {
 			e.metadata = text
 		} else if consumed {

@@ -98,10 +98,11 @@ func New(o Options) (*Consumer, error) {
 		retryBackoff: o.RetryBackoff, retryBackoffMax: o.RetryBackoffMax, requestTimeout: o.RequestTimeout,
 		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, lastEpoch: o.CheckOnFetch,
 	}
+	maxResponse := int32(min(max(100<<20, int64(o.FetchMaxBytes)*3/2), 1<<30)) // the client allows at most 1 GiB
 	options := []kgo.Opt{
 		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID), kgo.SoftwareNameAndVersion("stele-consumer", "1"),
 		kgo.MaxVersions(kversion.Tip()), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
-		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(max(100<<20, o.FetchMaxBytes/2*3)),
+		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(maxResponse),
 	}
 	if o.TLS != nil {
 		options = append(options, kgo.DialTLSConfig(o.TLS))
@@ -370,7 +371,7 @@ func (c *Consumer) follow(p *partition, eff effects) {
 	if eff.discard {
 		c.discard(p)
 	}
-	if eff.refresh {
+	if eff.refresh || eff.idle && time.Since(c.refreshing.last) >= idleCheckInterval/2 {
 		c.refreshing.wanted = true
 	}
 	if eff.raise != nil {

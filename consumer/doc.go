@@ -14,7 +14,8 @@
 //	defer c.Close(context.Background())
 //	for record, err := range c.Records(ctx) {
 //		if err != nil {
-//			return err
+//			log.Print(err) // the consumer keeps retrying
+//			continue
 //		}
 //		handle(record)
 //	}
@@ -24,7 +25,7 @@
 // The position of a partition is the offset of the next record, together with the epoch of the record before it. It
 // follows the loop that reads: it is after the last record that the loop has taken, and records of a [Fetch] that no
 // loop took come again with the next Poll. [Consumer.Commit] commits the positions, with their epochs; so does the
-// automatic commit, at Poll, before partitions are given away and at Close.
+// automatic commit, during Poll, before partitions are given away and at Close.
 //
 // When the leader of a partition changes, the position is checked against the new leader's log. If records below it
 // were cut (an election that was not clean), a [Consumer] with a reset policy goes on at the first offset that
@@ -36,8 +37,8 @@
 //
 // # Records
 //
-// A [Record] and the bytes it points to are valid in the step of the loop that was given it: the memory is used again
-// for the next one. [Record.Clone] makes a copy that lasts. Nothing is allocated per record.
+// A [Record] is safe to keep. [Options.ReuseRecords] avoids the copy that this takes; a record is then valid only in
+// the loop iteration that received it.
 //
 // # Groups
 //

@@ -51,7 +51,8 @@ func Example() {
 	defer c.Close(ctx)
 	for record, err := range c.Records(ctx) {
 		if err != nil {
-			log.Fatal(err)
+			log.Print(err) // the consumer keeps retrying
+			continue
 		}
 		fmt.Println(record.Offset, string(record.Value))
 		if record.Offset == 2 {

@@ -48,9 +48,7 @@ func (c *Consumer) discard(p *partition) {
 
 // drop ends a partition.
 func (c *Consumer) drop(p *partition) {
-	if p.m.committable() {
-		c.released[p.tp] = boundPosition{p.m.pos, p.m.id}
-	}
+	c.released[p.tp] = p.m.lastPosition()
 	c.discard(p)
 	p.live().Store(true)
 	p.m.generation++
@@ -321,7 +319,8 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 	}
 	for tp, tag := range tags { // an incremental response omits partitions without records or errors
 		if p := c.parts[tp]; p != nil {
-			p.m.take(tag, fetched{preferred: -1}, now)
+			_, eff := p.m.take(tag, fetched{preferred: -1}, now)
+			c.follow(p, eff)
 		}
 	}
 	if arrived {

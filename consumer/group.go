@@ -178,8 +178,8 @@ func (g *group) late() bool {
 	return !g.c.idleSince.IsZero() && time.Since(g.c.idleSince) >= g.c.o.MaxPollInterval
 }
 
-// inPoll does work on the goroutine of the next Poll, and keeps the member alive meanwhile. It is false when there was
-// no Poll in time, and the partitions are lost, or when g.ctx ended.
+// inPoll runs do inside Poll until it returns true, and sends heartbeats meanwhile. It returns false if the partitions
+// were lost because max.poll.interval.ms passed without a Poll, or if g.ctx ended.
 func (g *group) inPoll(do func(context.Context) bool) bool {
 	j := job{do, make(chan bool, 1)}
 	beat := time.NewTicker(g.c.o.HeartbeatInterval)
@@ -326,7 +326,7 @@ func (g *group) assign(partitions []TopicPartition, ids map[string][16]byte) boo
 	})
 }
 
-// leave ends the membership for good.
+// leave commits, runs the final callbacks and leaves the group.
 func (g *group) leave(ctx context.Context) error {
 	g.c.mu.Lock()
 	started := g.started
@@ -345,6 +345,7 @@ func (g *group) leave(ctx context.Context) error {
 		if !g.c.o.DisableAutoCommit {
 			err = g.c.commitConsumed(ctx)
 		}
+		g.c.deliverEvents()
 		if g.c.o.OnRevoked != nil {
 			g.c.o.OnRevoked(ctx, owned)
 		}

@@ -59,7 +59,7 @@ type machine struct {
 	// rollback is the leader epoch that the cluster fell back to, until the position has been validated again. Epochs
 	// from it on may have been assigned twice, so they do not identify records.
 	rollback Epoch
-	previous boundPosition // where an earlier assignment of the partition to this consumer ended
+	previous boundPosition // from an earlier assignment or topic ID, until a new position is set
 
 	history   history
 	committed Optional[Position] // as it stands at the coordinator, as far as is known
@@ -70,6 +70,7 @@ type machine struct {
 	// interrupted is set from a failed fetch to the next successful one. Fetches then carry the last fetched epoch,
 	// because the broker may have come back with a different log under the same leader epoch.
 	interrupted bool
+	emptySince  time.Time // start of the current run of empty fetches, or zero
 
 	asked int32 // by a validation: the epoch to ask about, and how far the histories may agree
 	limit int64
@@ -100,6 +101,7 @@ func differentTopics(a, b [16]byte) bool { return a != b && a != [16]byte{} && b
 // effects is what follows from an event.
 type effects struct {
 	refresh bool         // the metadata is, or may be, out of date
+	idle    bool         // fetches have been empty for idleCheckInterval
 	events  []ResetEvent // moves, in order
 	raise   error        // for Poll to return once; the error of a failed machine is returned until it is mended
 	discard bool         // what is buffered must not be handed out
@@ -233,11 +235,18 @@ const confirmations = 3
 // usable reports whether the position is known and validated.
 func (m *machine) usable() bool { return m.has && m.state == fetching }
 
-// committable reports whether the position may be committed. A consumed position need not be validated first: the
+// committable reports whether the position may be committed. It need not be validated first: the
 // commit carries its epoch, so the next owner detects a truncation.
 func (m *machine) committable() bool {
-	seeking := m.lookup != nil && m.lookup.cause == CauseSeek
-	return m.usable() || m.known && !m.rollback.known && !seeking
+	return !m.rollback.known && (m.known || m.state == fetching || m.state == awaitValidation)
+}
+
+// lastPosition returns the last valid position with the ID of its topic, or the zero value.
+func (m *machine) lastPosition() boundPosition {
+	if m.committable() {
+		return boundPosition{m.pos, m.id}
+	}
+	return m.previous
 }
 
 func (m *machine) backoff(now time.Time) {
@@ -270,6 +279,9 @@ func (m *machine) unavailable(cause error, now time.Time) error {
 func (m *machine) learn(leader leaderAndEpoch, id [16]byte) (eff effects) {
 	m.described = true
 	recreated := differentTopics(m.id, id)
+	if recreated {
+		m.previous = m.lastPosition()
+	}
 	if id != [16]byte{} {
 		m.id = id
 	}
@@ -335,6 +347,7 @@ func (m *machine) check() {
 // place puts the position somewhere; all that was fetched before is void.
 func (m *machine) place(to Position, known bool) {
 	m.has, m.pos, m.ahead, m.known = true, to, to, known
+	m.previous = boundPosition{}
 	m.lookup, m.err, m.stalled, m.refused = nil, nil, false, time.Time{}
 	m.state, m.rollback = fetching, Epoch{}
 	m.generation++
@@ -417,6 +430,10 @@ func (m *machine) deliver(generation uint64, epoch int32, from, to int64) bool {
 // rewind makes fetching go on at the position again: what was fetched above it is gone.
 func (m *machine) rewind() { m.ahead, m.stalled = m.pos, false }
 
+// idleCheckInterval is how often a partition without new records has its leader and read replica confirmed. A broker
+// that is cut off from the cluster keeps returning empty responses without an error.
+const idleCheckInterval = 10 * time.Second
+
 // fetched is the result of a fetch of the partition.
 type fetched struct {
 	err       error // the cause of codeNetworkException
@@ -445,8 +462,11 @@ func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff ef
 		m.settled()
 		m.refused, m.interrupted = time.Time{}, false
 		if f.records {
-			m.ahead = f.next
+			m.ahead, m.emptySince = f.next, time.Time{}
 			return true, eff
+		}
+		if fill(&m.emptySince, now); now.Sub(m.emptySince) >= idleCheckInterval {
+			m.emptySince, m.replica, eff.idle = now, -1, true
 		}
 		if tag.leader && f.preferred >= 0 && f.preferred != m.leader.node {
 			m.replica, m.replicaUntil = f.preferred, now.Add(m.t.metadataMaxAge)

@@ -3,6 +3,7 @@ package consumer
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -85,6 +86,33 @@ func TestRecordsAreWhatWasWritten(t *testing.T) {
 	}
 	if _, ok := kept[0].Header("other"); ok {
 		t.Error("a header that is not there")
+	}
+}
+
+func TestKeptRecordsDoNotShareWritableMemory(t *testing.T) {
+	t.Parallel()
+	for _, codec := range []record.Codec{record.None, record.LZ4, record.Zstd} {
+		var kept, want []*Record
+		for r := range fetchOf(batchesOf(3, 1000, codec)).Records() {
+			kept, want = append(kept, r), append(want, r.Clone())
+		}
+		for _, r := range kept {
+			_, _, _ = append(r.Key, 0xff), append(r.Value, 0xff), append(r.Headers, Header{})
+		}
+		if !reflect.DeepEqual(kept, want) {
+			t.Errorf("%v: kept records have changed", codec)
+		}
+	}
+}
+
+func TestCommitByNameChecksTheTopicIDFirst(t *testing.T) {
+	t.Parallel()
+	s, r := at1000(t, nil) // its brokers lack OffsetCommit v10
+	r.Pause(tp0)
+	s.set(func() { s.id = [16]byte{2} })
+	err := r.CommitRecords(t.Context(), &Record{Topic: "t", Offset: 999, LeaderEpoch: epoch(5), topicID: [16]byte{1}})
+	if !errors.Is(err, ErrStalePosition) {
+		t.Errorf("commit for the deleted topic: %v", err)
 	}
 }
 

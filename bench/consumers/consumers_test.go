@@ -135,7 +135,10 @@ func ours(b *testing.B, read func(*consumer.Consumer) int) {
 	broker, topic := prepare(b)
 	b.ReportAllocs()
 	for b.Loop() {
-		c, err := consumer.New(consumer.Options{BootstrapServers: []string{broker}, Reset: consumer.ResetEarliest, MaxPollRecords: 10_000, Logger: slog.New(slog.DiscardHandler)})
+		c, err := consumer.New(consumer.Options{
+			BootstrapServers: []string{broker}, Reset: consumer.ResetEarliest, MaxPollRecords: 10_000,
+			ReuseRecords: true, Logger: slog.New(slog.DiscardHandler),
+		})
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -394,10 +394,12 @@ func TestConsumerShortPollDeadlineDoesNotCancelTheRevocationCommit(t *testing.T)
 		o := stele.Options{GroupID: "g", Topics: []string{"t"}, Reset: stele.ResetEarliest, AutoCommitInterval: time.Hour}
 		c := f.open(o)
 		f.expect(c, 0, 5)
-		f.expect(c, 0, 0)
-		f.expect(c, 0, 0) // idle connections are closed, so the commit takes several round trips
 		o.Topics = []string{"other"}
 		go readFor(f.open(o), time.Hour)
+		time.Sleep(5 * time.Second) // the revocation now waits for a Poll
+		for node := 1; node <= 3; node++ {
+			f.w.net.reset(clientHost, node) // the commit has to reconnect first
+		}
 		for range 100 {
 			if got, err := readFor(c, time.Microsecond); len(got) > 0 || err != nil {
 				f.t.Fatalf("got offsets %v and error %v", got, err)
@@ -405,5 +407,30 @@ func TestConsumerShortPollDeadlineDoesNotCancelTheRevocationCommit(t *testing.T)
 			time.Sleep(100 * time.Millisecond)
 		}
 		f.expectCommit(c, 5)
+	})
+}
+
+func TestConsumerLeavesAnIsolatedLeaderAndIgnoresItsMetadata(t *testing.T) {
+	withFixture(t, 1, func(f *fixture) {
+		f.create("t", 1)
+		f.write("t", 0, 5)
+		c := f.openAssigned(stele.Options{Reset: stele.ResetNone})
+		f.expect(c, 0, 5)
+		for _, node := range []int{1, 3} {
+			defer f.w.net.block(2, node)()
+			defer f.w.net.block(node, 2)()
+		}
+		time.Sleep(10 * time.Second)
+		f.write("t", 0, 5)
+		if got, err := readFor(c, 2*time.Minute); len(got) != 5 || err != nil {
+			f.t.Fatalf("got offsets %v and error %v, want [5, 10)", got, err)
+		}
+		for range 100 {
+			_, err := c.EndOffsets(f.t.Context(), firstPartition) // requests metadata
+			f.must(err)
+			time.Sleep(time.Second)
+		}
+		f.write("t", 0, 5)
+		f.expect(c, 10, 15)
 	})
 }
