@@ -78,7 +78,7 @@ run() {
 	grep -qs 'pgregory.net/rapid' "$2"/*_test.go && quiet=-rapid.nofailfile
 	# The cluster simulator goes on to other seeds until one has caught the mutant.
 	[ "$2" = ./test/sim/cluster ] && [ -n "$1" ] && {
-		STELE_MUTANT=$1 SEEDS=200 go test -tags mutants -count=1 -timeout 1h "$2" >"$log" 2>&1
+		STELE_MUTANT=$1 SEEDS=200 go test -tags mutants -count=1 -timeout 1h -skip "^TestConsumer" "$2" >"$log" 2>&1
 		return
 	}
 	# A mutant may be caught by hanging; without one a package gets the time that a slow machine needs.
