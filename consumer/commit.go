@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // CommitOption says how to commit.
@@ -261,7 +263,7 @@ func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEn
 	entries = maps.Clone(entries)
 	fatal := map[TopicPartition]error{}
 	var codes map[TopicPartition]int16
-	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
+	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
 		c.verifyTopics(ctx, entries, codes)
 		var err error
 		if codes, err = c.sendOnce(ctx, entries, fatal); err != nil {

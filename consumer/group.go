@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 var balancers = map[Assignor]kgo.GroupBalancer{
@@ -124,7 +126,7 @@ func (g *group) run() {
 		if !sleep(g.ctx, wait/2+rand.N(wait/2+1)) {
 			return
 		}
-		wait = min(2*wait, g.c.o.RetryBackoffMax)
+		wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax)
 	}
 }
 

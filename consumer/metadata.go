@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 func sortedKeys[V any](m map[TopicPartition]V) []TopicPartition {
@@ -198,7 +200,7 @@ func (r *refresher) due(o *Options) time.Time {
 		return r.last.Add(o.RetryBackoff)
 	}
 	if r.incomplete > 0 {
-		return r.last.Add(min(o.RetryBackoff<<min(r.incomplete-1, 10), o.RetryBackoffMax, o.MetadataMaxAge))
+		return r.last.Add(min(backoff.After(r.incomplete-1, o.RetryBackoff, o.RetryBackoffMax), o.MetadataMaxAge))
 	}
 	return r.last.Add(o.MetadataMaxAge)
 }

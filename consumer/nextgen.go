@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // nextGen is the group protocol of KIP-848, in which the coordinator shares out the partitions: ConsumerGroupHeartbeat.
@@ -83,7 +85,7 @@ func (p *nextGen) broken(g *group, err error) error {
 
 // heartbeat tells the coordinator what has changed, and takes its answer.
 func (p *nextGen) heartbeat(g *group) error {
-	for wait := g.c.o.RetryBackoff; ; wait = min(2*wait, g.c.o.RetryBackoffMax) {
+	for wait := g.c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax) {
 		retry, err := p.once(g)
 		if !retry {
 			return err

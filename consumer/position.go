@@ -2,6 +2,8 @@ package consumer
 
 import (
 	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // state is what may be done with a partition's position.
@@ -250,9 +252,8 @@ func (m *machine) lastPosition() boundPosition {
 }
 
 func (m *machine) backoff(now time.Time) {
-	wait := m.t.retryBackoff << min(m.attempts, 10)
+	m.retryAt = now.Add(backoff.After(m.attempts, m.t.retryBackoff, m.t.retryBackoffMax))
 	m.attempts++
-	m.retryAt = now.Add(min(wait, m.t.retryBackoffMax))
 }
 
 func (m *machine) settled() { m.attempts, m.retryAt, m.outage = 0, time.Time{}, outage{} }

@@ -3,6 +3,8 @@ package consumer
 import (
 	"context"
 	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // TimedPosition is the first record that is not older than some time.
@@ -62,7 +64,7 @@ func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition
 func (c *Consumer) query(ctx context.Context, questions map[TopicPartition]question) (map[TopicPartition]answer, error) {
 	done := map[TopicPartition]answer{}
 	var last error
-	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
+	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
 		byNode, err := c.leaders(ctx, questions)
 		if err != nil {
 			return nil, err
@@ -165,7 +167,7 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 	if len(partitions) == 0 {
 		return committed, nil
 	}
-	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
+	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
 		answers, err := c.fetchCurrentCommits(ctx, partitions)
 		if err != nil {
 			return nil, &GroupError{c.o.GroupID, "fetch offsets", err}

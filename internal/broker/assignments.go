@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -78,11 +79,11 @@ func (a *assignments) settled(place replicaPlace, dir metadata.UUID) {
 
 // run tells the controller until ctx ends.
 func (a *assignments) run(ctx context.Context) {
-	backoff := assignmentBackoff
+	delay := assignmentBackoff
 	for {
 		batch := a.take()
 		if len(batch) == 0 {
-			backoff = assignmentBackoff
+			delay = assignmentBackoff
 			select {
 			case <-a.wake:
 				continue
@@ -91,12 +92,12 @@ func (a *assignments) run(ctx context.Context) {
 			}
 		}
 		if a.send(ctx, batch) {
-			backoff = assignmentBackoff
+			delay = assignmentBackoff
 			continue
 		}
 		select {
-		case <-time.After(backoff):
-			backoff = min(2*backoff, assignmentBackoffMax)
+		case <-time.After(delay):
+			delay = backoff.Next(delay, 0, assignmentBackoffMax)
 		case <-ctx.Done():
 			return
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
@@ -96,7 +97,7 @@ func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerificatio
 // A transaction that is just being completed is waited for as long as RetryMax.
 func (c *TxnChannel) Verify(ctx context.Context, v replica.TxnVerification) []error {
 	deadline := c.o.Now().Add(c.o.RetryMax)
-	for pause := time.Millisecond; ; pause = min(2*pause, max(c.o.RetryBackoff, time.Millisecond)) {
+	for pause := time.Millisecond; ; pause = backoff.Next(pause, 0, max(c.o.RetryBackoff, time.Millisecond)) {
 		answers := c.verifyOnce(ctx, v)
 		if !v.Add || !anyConcurrent(answers) || c.o.Now().Add(pause).After(deadline) {
 			return answers

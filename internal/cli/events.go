@@ -196,9 +196,6 @@ func timeText(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// numberIn is a detail of an event that is an offset, an epoch or an id; -1 when it has none of that name.
-func numberIn(e *ledger.Event, name string) int64 { return parseOr(e.Details[name], -1) }
-
 // lastEvent is the newest event that matches, or nil.
 func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
 	for _, e := range slices.Backward(events) {
@@ -214,7 +211,7 @@ func eventsOfLog(events []*ledger.Event, at topicPartition) []*ledger.Event {
 	of := []*ledger.Event{}
 	for _, e := range events {
 		if concerns(e, at) {
-			if of = append(of, e); e.Message == ledger.TopicDeleted {
+			if of = append(of, e); e.Reason == ledger.TopicDeleted {
 				of = append(of[:0], e)
 			}
 		}

@@ -66,7 +66,7 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "saying: the consumer is closed")
+	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "client reason: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}
@@ -145,7 +145,7 @@ func TestEventsWithoutAQuorum(t *testing.T) {
 	})
 	tr.stop(2)
 	r := runAt(addr, "", "events")
-	mustHold(t, r.out+r.err, "broker is out of service", "broker=3", "note: read the events of broker 2")
+	mustHold(t, r.out+r.err, "broker fenced", "broker=3", "note: read the events of broker 2")
 }
 
 // The rings take the right to read the topic, and a request that makes no sense gets the protocol's error.

@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/ledger"
@@ -85,46 +84,50 @@ func (p *partitionExplanation) last(kind ledger.Kind) *ledger.Event {
 func (x *explanation) remarkOnJumps(p *partitionExplanation, clients map[string]bool) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
 	if e := lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == ledger.OutOfRange && clients[e.Actor] }); e != nil {
-		offset := numberIn(e, "offset")
+		fetch := ledger.Decode[ledger.OutOfRangeInfo](e)
+		offset := fetch.Offset
 		why, advice := p.whoCut(offset), "commit with leader epochs: a consumer then goes on where the log was cut, and does not reset"
-		if offset < numberIn(e, "logStart") {
+		if offset < fetch.LogStart {
 			why, advice = p.whoDeleted(offset), "keep records for longer than consumers may be away; auto.offset.reset=none makes this an error instead of a jump"
 		}
-		x.remark(e, advice, "%s: %s asked for offset %d when the log was [%s, %s), so auto.offset.reset decided where it went on%s",
-			name, e.Actor, offset, e.Details["logStart"], e.Details["logEnd"], why)
+		x.remark(e, advice, "%s: %s asked for offset %d when the log was [%d, %d), so auto.offset.reset decided where it went on%s",
+			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
 	}
 	if e := p.last(ledger.CommitMovedBack); e != nil {
+		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
 		x.remark(e, "unless a reset or a truncation came just before, look for a seek in the program, or somebody's reset-offsets",
-			"%s: %s moved the committed offset back from %s to %s", name, e.Actor, e.Details["from"], e.Details["to"])
+			"%s: %s moved the committed offset back from %d to %d", name, e.Actor, moved.From, moved.To)
 	}
 	if e := p.last(ledger.UncleanElection); e != nil {
 		why := "with unclean.leader.election.enable=false a partition waits for a replica that is in sync"
 		// The request is told when it is answered, by another node: just before the election, or just after.
 		if asked := lastEvent(p.events, func(a *ledger.Event) bool {
-			return a.Message == ledger.UncleanElectionAsked && a.Time.Sub(e.Time).Abs() < time.Minute
+			return a.Reason == ledger.UncleanElectionRequested && a.Time.Sub(e.Time).Abs() < time.Minute
 		}); asked != nil {
 			why = asked.Actor + " asked for this election, which no setting prevents"
 		}
 		x.remark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
-			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %s on is lost, and those offsets are used again", name, e.Node, e.Details["endOffset"])
+			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %d on is lost, and those offsets are used again", name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 	}
 	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
 		x.remark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
 	}
 	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
-		x.remark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %s was removed: %s", name, e.Details["offset"], e.Cause)
+		x.remark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
 	}
 }
 
-// remarkOnMembers tells of members that did not leave because they were done. Clients word their reasons as they
-// like; Java's, librdkafka's and ours all speak of polling when that is why.
+// remarkOnMembers reports members that left because of a timeout.
 func (x *explanation) remarkOnMembers() {
-	for _, trouble := range []struct{ word, what, advice string }{
-		{"poll", "polled too slowly", "handling one poll's records takes longer than max.poll.interval.ms: raise that, or lower max.poll.records; what was not committed is consumed again"},
-		{"no heartbeat", "fell silent", "look for a crash, a long pause or a network fault on that host; what was not committed is consumed again"},
+	for _, trouble := range []struct {
+		reason       ledger.Reason
+		what, advice string
+	}{
+		{ledger.PollTimeout, "polled too slowly", "handling one poll's records takes longer than max.poll.interval.ms: raise that, or lower max.poll.records; what was not committed is consumed again"},
+		{ledger.SessionTimeout, "fell silent", "look for a crash, a long pause or a network fault on that host; what was not committed is consumed again"},
 	} {
 		left := slices.DeleteFunc(slices.Clone(x.Events), func(e *ledger.Event) bool {
-			return e.Kind != ledger.MemberLeft || !strings.Contains(e.Cause, trouble.word)
+			return e.Kind != ledger.MemberLeft || e.Reason != trouble.reason
 		})
 		if len(left) > 0 {
 			e := left[len(left)-1]
@@ -137,8 +140,9 @@ func (x *explanation) remarkOnMembers() {
 func (x *explanation) remarkOnDisks() {
 	seen := map[string]bool{}
 	for _, e := range slices.Backward(x.Events) {
-		where := fmt.Sprintf("%s on node %d", e.Details["dir"], e.Node)
-		if e.Kind != ledger.Disk || e.Details["dir"] == "" || seen[where] {
+		dir := ledger.Decode[ledger.DiskInfo](e).Dir
+		where := fmt.Sprintf("%s on node %d", dir, e.Node)
+		if e.Kind != ledger.Disk || dir == "" || seen[where] {
 			continue
 		}
 		if seen[where] = true; e.Warning {
@@ -150,7 +154,7 @@ func (x *explanation) remarkOnDisks() {
 // whoDeleted is the end of a sentence that says what took an offset from the start of the log; "" if that is not known.
 func (p *partitionExplanation) whoDeleted(offset int64) string {
 	for _, e := range p.events { // the first is the leader's, as a rule: followers only follow
-		if e.Kind == ledger.LogStart && numberIn(e, "from") <= offset && offset < numberIn(e, "to") {
+		if moved := ledger.Decode[ledger.LogStartInfo](e); e.Kind == ledger.LogStart && moved.From <= offset && offset < moved.To {
 			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, timeText(&e.Time), e.Cause)
 		}
 	}
@@ -160,7 +164,7 @@ func (p *partitionExplanation) whoDeleted(offset int64) string {
 // cutBelow is the last unclean election whose winner's log ended below an offset, or nil.
 func (p *partitionExplanation) cutBelow(offset int64) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool {
-		return e.Kind == ledger.UncleanElection && numberIn(e, "endOffset") < offset
+		return e.Kind == ledger.UncleanElection && ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset < offset
 	})
 }
 
@@ -170,16 +174,16 @@ func (p *partitionExplanation) whoCut(offset int64) string {
 	if e == nil {
 		return ""
 	}
-	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %s", timeText(&e.Time), e.Node, e.Details["endOffset"])
+	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d", timeText(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 }
 
 // judgeByLedger finds what no API shows: an offset that is gone, and a cut below a commit that cannot be checked.
 func (p *partitionExplanation) judgeByLedger() bool {
 	if e := p.removed; e != nil && p.CommittedOffset < 0 {
-		p.say(findRemoved, fmt.Sprintf("the committed offset %s was removed at %s: %s", e.Details["offset"], timeText(&e.Time), e.Cause), "")
+		p.say(findRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s", ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, timeText(&e.Time), e.Cause), "")
 		if !p.topicGone {
 			p.Advice = "consumers begin by auto.offset.reset, and so skip or repeat records; choose the place with stele group reset-offsets before they start"
-			if e.Cause == ledger.TopicDeleted {
+			if e.Reason == ledger.TopicDeleted {
 				p.Verdict += "; the topic of that name that exists now is a new one, with other records"
 			}
 		}
@@ -191,8 +195,8 @@ func (p *partitionExplanation) judgeByLedger() bool {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
-	end, finding, below := numberIn(cut, "endOffset"), findTruncated, "the log was cut below it"
-	if numberIn(commit, "offset") != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
+	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, findTruncated, "the log was cut below it"
+	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
 		finding, below = findMaybeTruncated, "if it was made before this election, the log was cut below it"
 	}
 	next := fmt.Sprintf("no consumer can notice that: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)

@@ -97,13 +97,14 @@ func historyOf(ctx context.Context, client *kgo.Client, at topicPartition) (*par
 		h.Gaps = append(h.Gaps, failed("ask the leader for the offsets of epochs", err).Error())
 	}
 	for _, e := range eventsOfLog(events, at) {
-		switch epoch := int32(numberIn(e, "leaderEpoch")); e.Kind {
+		switch e.Kind {
 		case ledger.Election:
-			if v := h.epoch(epoch); v.Elected == nil {
-				v.Leader, v.Elected, v.Cause = int32(numberIn(e, "toLeader")), &e.Time, e.Cause
+			election := ledger.Decode[ledger.ElectionInfo](e)
+			if v := h.epoch(election.LeaderEpoch); v.Elected == nil {
+				v.Leader, v.Elected, v.Cause = election.ToLeader, &e.Time, e.Cause
 			}
 		case ledger.UncleanElection:
-			h.epoch(epoch).Unclean = true
+			h.epoch(ledger.Decode[ledger.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
 			fallthrough
 		case ledger.ISRChange, ledger.Truncation, ledger.LogStart, ledger.Disk, ledger.Admin:
 			h.Events = append(h.Events, e)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -79,7 +80,7 @@ func (r *mover) assign(ctx context.Context, req kadm.AlterPartitionAssignmentsRe
 func (r *mover) await(ctx context.Context, plan reassignPlan) (*layout, error) {
 	var meter copyMeter
 	moved, told := time.Now(), ""
-	for pause := firstLookAfter; ; pause = min(2*pause, lookEvery) {
+	for pause := firstLookAfter; ; pause = backoff.Next(pause, 0, lookEvery) {
 		l, err := readLayout(ctx, r.client, plan.topics())
 		if err == nil {
 			v := l.view(plan)

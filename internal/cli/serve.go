@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"slices"
@@ -144,7 +143,10 @@ func (n *node) announce() {
 		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "clients_are_told", addr)
 		conn, err := net.DialTimeout("tcp", addr, time.Second)
 		if err != nil {
-			ledger.BrokerChange.Tell(n.logger, slog.LevelWarn, "clients are told an address that cannot be reached from here; set advertised.listeners to one that clients can reach", "listener", endpoint.Name, "address", addr, "cause", err)
+			ledger.Record(n.logger, ledger.Entry{
+				Reason: ledger.ListenerUnreachable, Cause: err.Error(),
+				Info: ledger.BrokerInfo{Broker: n.id, Listener: endpoint.Name, Address: addr},
+			})
 			continue
 		}
 		conn.Close()

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // Options is what a controller is made with.
@@ -49,7 +50,7 @@ type Controller struct {
 	contacts  map[int32]*contact
 	schedules schedules
 	// buckets are what clients have left of their controller mutation quotas, by mutationQuota's names.
-	buckets map[string]*bucket
+	buckets map[string]*quota.Bucket
 }
 
 // At is when and where a request is worked on: the time, and the offset that the next record appended gets.
@@ -88,7 +89,7 @@ func New(opt Options) *Controller {
 		opt.Supported = metadata.SupportedFeature
 	}
 	img := metadata.EmptyImage()
-	return &Controller{opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, buckets: map[string]*bucket{}}
+	return &Controller{opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, buckets: map[string]*quota.Bucket{}}
 }
 
 // Load replaces all state by an image, as read from a snapshot at or below the high watermark.

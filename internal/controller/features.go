@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // Ways to change a feature's level.
@@ -207,7 +208,7 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 // Deactivate says that leadership was lost: soft state is forgotten and what is not committed is undone.
 func (c *Controller) Deactivate() {
 	c.active = false
-	c.contacts, c.buckets = map[int32]*contact{}, map[string]*bucket{}
+	c.contacts, c.buckets = map[int32]*contact{}, map[string]*quota.Bucket{}
 	if !mutantKeepsUncommitted {
 		c.Revert()
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -17,13 +18,6 @@ type Client struct {
 
 // mutationRate is the quota's key.
 const mutationRate = "controller_mutation_rate"
-
-// bucket holds what a client may still do. It fills at the quota's rate up to what the window holds, and may be
-// overdrawn once, by any amount: nothing is done until it is no longer below zero.
-type bucket struct {
-	tokens float64
-	filled time.Time
-}
 
 // idleBuckets is how many buckets are kept before those that are full, and so say nothing, are forgotten.
 const idleBuckets = 1000
@@ -47,14 +41,14 @@ func mutationQuota(img *metadata.Image, client *Client) (rate float64, name stri
 }
 
 // bucket is the client's, filled up to now; false for a client without a quota.
-func (c *Controller) bucket(now time.Time, client *Client) (b *bucket, rate float64, limited bool) {
+func (c *Controller) bucket(now time.Time, client *Client) (b *quota.Bucket, limited bool) {
 	img := c.Committed()
 	if img.ClientQuotas().Len() == 0 {
-		return nil, 0, false
+		return nil, false
 	}
 	rate, name, limited := mutationQuota(img, client)
 	if !limited {
-		return nil, 0, false
+		return nil, false
 	}
 	most := rate * float64(c.opt.Static.Int("controller.quota.window.num")) * c.opt.Static.Duration("controller.quota.window.size.seconds").Seconds()
 	b = c.buckets[name]
@@ -62,21 +56,18 @@ func (c *Controller) bucket(now time.Time, client *Client) (b *bucket, rate floa
 		if len(c.buckets) >= idleBuckets {
 			c.forgetBuckets(now)
 		}
-		b = &bucket{tokens: most, filled: now}
+		b = &quota.Bucket{}
 		c.buckets[name] = b
 	}
-	if passed := now.Sub(b.filled); passed > 0 {
-		b.tokens, b.filled = b.tokens+rate*passed.Seconds(), now
-	}
-	b.tokens = min(b.tokens, most)
-	return b, rate, true
+	b.Refill(now, rate, most)
+	return b, true
 }
 
 // forgetBuckets lets go of those that have not been used for long enough to be full again, or nearly so.
 func (c *Controller) forgetBuckets(now time.Time) {
 	window := saturate.Duration(c.opt.Static.Long("controller.quota.window.num"), c.opt.Static.Duration("controller.quota.window.size.seconds"))
 	for name, b := range c.buckets {
-		if b.tokens >= 0 && now.Sub(b.filled) > window {
+		if b.Tokens() >= 0 && now.Sub(b.LastRefill()) > window {
 			delete(c.buckets, name)
 		}
 	}
@@ -88,18 +79,17 @@ func (o *op) charge(partitions int) *Error {
 	if o.client == nil {
 		return nil
 	}
-	b, rate, limited := o.c.bucket(o.now, o.client)
+	b, limited := o.c.bucket(o.now, o.client)
 	if !limited {
 		return nil
 	}
-	wait := func() time.Duration { return saturate.Seconds(-b.tokens / rate) }
-	if o.client.Strict && b.tokens < 0 {
-		o.throttle = max(o.throttle, wait())
+	if o.client.Strict && b.Tokens() < 0 {
+		o.throttle = max(o.throttle, b.Delay())
 		return &Error{Err: ErrThrottlingQuotaExceeded}
 	}
-	b.tokens -= float64(partitions)
-	if !o.client.Strict && b.tokens < 0 {
-		o.throttle = max(o.throttle, wait())
+	b.Take(float64(partitions))
+	if !o.client.Strict && b.Tokens() < 0 {
+		o.throttle = max(o.throttle, b.Delay())
 	}
 	return nil
 }

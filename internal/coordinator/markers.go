@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/txn"
 )
@@ -287,7 +288,7 @@ func leaderOf(image *metadata.Image, tp txn.TopicPartition) (leader int32, exist
 func (m *markerSender) again(t *markerTask, partitions []txn.TopicPartition) {
 	part := *t
 	part.partitions = partitions
-	part.at = m.host.now().Add(min(markerPause<<min(t.tries, 10), maxMarkerPause))
+	part.at = m.host.now().Add(backoff.After(t.tries, markerPause, maxMarkerPause))
 	part.tries++
 	m.waiting = append(m.waiting, &part)
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
 )
@@ -366,7 +367,7 @@ func (r *runner[S, R]) arm(timer *time.Timer) {
 // shard, replies to their callers now or with the batch.
 func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
 	for _, note := range fx.Notes {
-		note.Kind.Tell(r.notes, note.Level, note.Message, note.Args...)
+		ledger.Record(r.notes, note)
 	}
 	if fx.Beside != nil {
 		r.beside(fx.Beside) // also when the write fails: the shard waits for the outcome

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // A join is one JoinGroup on its way through the checks.
@@ -107,7 +109,7 @@ func (s *Shard) refuseForSize(now time.Time, g *classicGroup, j *join, fx *Effec
 	m, p := g.byID[j.req.MemberID], g.pending[j.req.MemberID]
 	switch {
 	case m != nil:
-		s.removeMember(g, m, departure{cause: "the group is full"}, fx)
+		s.removeMember(g, m, departure{reason: ledger.GroupFull}, fx)
 	case p != nil:
 		s.removePending(g, p)
 	default:
@@ -183,7 +185,7 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 
 // rejoin begins a rebalance for a member whose join asks for one.
 func (s *Shard) rejoin(now time.Time, g *classicGroup, m *member, j *join, fx *Effects) {
-	g.rebalance.askedFor(withReason("a member joined again", j.req.Reason), m.actor())
+	g.rebalance.askedFor(ledger.MemberRejoined, j.req.Reason, m.actor())
 	m.update(j)
 	g.count(m)
 	m.parkJoin(j.to, fx)
@@ -220,8 +222,8 @@ func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx
 	m.update(j)
 	m.clientID, m.clientHost = j.client.ClientID, j.client.ClientHost
 	g.add(m)
-	noteJoined(fx, g.id, id, j.client, "it is new")
-	g.rebalance.askedFor("a member joined", m.actor())
+	noteJoined(fx, g.id, id, j.client, ledger.NewMember)
+	g.rebalance.askedFor(ledger.NewMember, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	s.setSession(g, m, now.Add(s.config.NewMemberJoinTimeout))
 	if g.state == PreparingRebalance {
@@ -248,7 +250,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 	m.answerSync(syncError(ErrFencedInstanceID), fx)
 	before, oldLeader := m.identity(), g.leader.id
 	g.rename(m, id)
-	noteJoined(fx, g.id, id, j.client, "a static member restarted")
+	noteJoined(fx, g.id, id, j.client, ledger.StaticMemberRestart)
 	m.isNew = false
 	m.update(j)
 	g.count(m)
@@ -273,7 +275,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		return
 	}
 	m.replacements = nil
-	g.rebalance.askedFor("a static member restarted", m.actor())
+	g.rebalance.askedFor(ledger.StaticMemberRestart, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	if g.state == PreparingRebalance {
 		s.completeIfAllJoined(now, g, fx)

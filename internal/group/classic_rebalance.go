@@ -1,6 +1,10 @@
 package group
 
-import "time"
+import (
+	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
+)
 
 // prepareRebalance begins a join phase. From Completing, the syncs that wait are told to join anew. From
 // Empty it is the initial rebalance, which waits a while for more members; otherwise members have the
@@ -110,7 +114,7 @@ func (g *classicGroup) electJoined() bool {
 // caller's to say: memberGone, as a rule.
 func (s *Shard) removeMember(g *classicGroup, m *member, why departure, fx *Effects) {
 	noteLeft(fx, g.id, m.id, m.actor(), m.rebalanceTimeout, why)
-	g.rebalance.askedFor("a member left", m.actor())
+	g.rebalance.askedFor(ledger.MemberRemoved, nil, m.actor())
 	m.answerJoin(joinError(ErrUnknownMemberID, ""), fx)
 	m.answerSync(syncError(ErrUnknownMemberID), fx)
 	s.soft.timers.stop(&m.session)

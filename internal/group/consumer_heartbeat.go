@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // The states of a consumer group beside Empty and Stable, spelled as on the wire.
@@ -339,10 +341,10 @@ func (b *beat) update() error {
 	}
 
 	if b.known == nil {
-		noteJoined(b.fx, b.g.id, b.id, b.client, "it is new")
+		noteJoined(b.fx, b.g.id, b.id, b.client, ledger.NewMember)
 	}
 	if b.replaced != "" {
-		noteJoined(b.fx, b.g.id, b.id, b.client, "a static member restarted")
+		noteJoined(b.fx, b.g.id, b.id, b.client, ledger.StaticMemberRestart)
 		b.takePlace()
 	} else if b.known == nil || !sameMember(b.known, m) {
 		b.fx.Append(&ConsumerMemberRecord{Group: b.g.id, Member: b.id, Value: m})

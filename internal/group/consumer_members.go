@@ -228,7 +228,7 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 		}
 	}
 	epoch, _ := g.groupEpoch()
-	noteGroupEpoch(fx, g.id, epoch+1, "a member left", actor)
+	noteGroupEpoch(fx, g.id, epoch+1, ledger.MemberRemoved, actor)
 	left := len(g.members.Newest()) - len(members)
 	hash := int64(0)
 	if left > 0 {

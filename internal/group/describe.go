@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // A DescribedGroup is one group as DescribeGroups shows it. A group that is not known has Err
@@ -172,7 +174,7 @@ func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 		reply.Err = ErrNonEmptyGroup
 	default:
 		for _, tp := range s.partitionsOf(id) {
-			s.removeOffset(&fx, id, tp, "a client deleted the group (DeleteGroups)")
+			s.removeOffset(&fx, id, tp, ledger.GroupDeleted, "")
 		}
 		if g != nil {
 			s.removeGroup(g, &fx)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // consumerProtocolType is the protocol type of consumers, whose metadata can be read here.
@@ -76,7 +78,7 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 		if entry.ExpireTimestamp >= 0 {
 			cause = "it expired after the retention time that its commit had asked for"
 		}
-		s.removeOffset(fx, id, tp, cause)
+		s.removeOffset(fx, id, tp, ledger.OffsetExpired, cause)
 	}
 	switch {
 	case !allGone:

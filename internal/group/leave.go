@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // LeaveGroup removes one member (below version 3) or several. However many leave, they cause one rebalance.
@@ -62,7 +64,7 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx
 		if m == nil {
 			return ErrUnknownMemberID
 		}
-		s.removeMember(g, m, departure{cause: withReason("an administrator removed it", reason)}, fx)
+		s.removeMember(g, m, departure{reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, reason)}, fx)
 		return nil
 	}
 	if p := g.pending[id]; p != nil {

@@ -3,101 +3,117 @@ package group
 import (
 	"fmt"
 	"hash/crc32"
-	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// What a shard says to the cause ledger. Nothing here changes what it answers or writes.
+// This file builds the events of a shard. Nothing here affects responses or records.
 
-// note adds an event of a group. All are at info: clients can cause any number of them.
-func note(fx *Effects, kind ledger.Kind, message, group string, args ...any) {
-	fx.Notes = append(fx.Notes, ledger.Note{Kind: kind, Level: slog.LevelInfo, Message: message, Args: append([]any{"group", group}, args...)})
-}
-
-// A departure is why a member is one no more.
+// departure describes why a member left its group.
 type departure struct {
+	reason  ledger.Reason
 	cause   string
-	stalled time.Duration // how long it may have held its partitions without consuming
+	stalled time.Duration // longest time that the member may have held partitions without consuming
 }
 
-// leftSaying is the departure of a member that asked for it, with its reason if it gave one (KIP-800).
-func leftSaying(reason *string) departure {
-	return departure{cause: withReason("it asked to leave", reason)}
+// pollTimeoutReasons are the LeaveGroup reasons (KIP-800) with which the Java client and Stele's consumer report that
+// max.poll.interval.ms expired. Applications can send any other text.
+var pollTimeoutReasons = []string{
+	"consumer poll timeout has expired.",
+	"the program did not poll within max.poll.interval.ms",
+}
+
+// leftSaying returns the departure of a member that requested to leave.
+func leftSaying(clientReason *string) departure {
+	d := departure{reason: ledger.LeaveRequested, cause: withReason(ledger.LeaveRequested, clientReason)}
+	if slices.Contains(pollTimeoutReasons, deref(clientReason)) {
+		d.reason = ledger.PollTimeout
+	}
+	return d
 }
 
 func fellSilent(timeout time.Duration) departure {
-	return departure{fmt.Sprintf("no heartbeat within its session timeout of %v: its process died, was paused or was cut off", timeout), timeout}
+	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
+	return departure{ledger.SessionTimeout, fmt.Sprintf(cause, timeout), timeout}
 }
 
-func tooSlowTo(what string, timeout time.Duration) departure {
-	return departure{fmt.Sprintf("it did not %s within the rebalance timeout (max.poll.interval.ms) of %v", what, timeout), timeout}
+func tooSlowTo(action string, timeout time.Duration) departure {
+	const cause = "it did not %s within the rebalance timeout (max.poll.interval.ms) of %v"
+	return departure{ledger.PollTimeout, fmt.Sprintf(cause, action, timeout), timeout}
 }
 
 func missedRebalance(timeout time.Duration) departure {
 	return tooSlowTo("take part in a rebalance", timeout)
 }
 
-// withReason adds what a client said, cut to the length that KIP-800 allows.
-func withReason(what string, reason *string) string {
-	if deref(reason) == "" {
-		return what
+// withReason describes a reason and appends the client's text, truncated to the length that KIP-800 allows.
+func withReason(reason ledger.Reason, clientReason *string) string {
+	if deref(clientReason) == "" {
+		return reason.Description()
 	}
-	return fmt.Sprintf("%s, saying: %.255s", what, *reason)
+	return fmt.Sprintf("%s; client reason: %.255s", reason.Description(), *clientReason)
 }
 
-func noteJoined(fx *Effects, group, member string, client RequestContext, cause string) {
-	note(fx, ledger.MemberJoined, "member joined", group, "member", member, "cause", cause, "actor", ledger.Client(client.ClientID, client.ClientHost))
+func noteJoined(fx *Effects, group, member string, client RequestContext, reason ledger.Reason) {
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: reason, Actor: ledger.Client(client.ClientID, client.ClientHost),
+		Info: ledger.JoinInfo{Member: member},
+	})
 }
 
 func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Duration, why departure) {
-	note(fx, ledger.MemberLeft, "member left", group, "member", member, "maxPollIntervalMs", pollInterval.Milliseconds(), "cause", why.cause, "actor", actor,
-		"cost", ledger.Cost{StalledMs: why.stalled.Milliseconds()})
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: why.reason, Cause: why.cause, Actor: actor,
+		Info: ledger.LeaveInfo{Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), Stalled: why.stalled},
+	})
 }
 
 func (m *member) actor() string { return ledger.Client(m.clientID, m.clientHost) }
 
-// A rebalanceStory is what is known of a classic group's rebalance while it lasts.
+// rebalanceStory holds the start and the first trigger of a classic rebalance in progress.
 type rebalanceStory struct {
 	began        time.Time
-	cause, actor string // of the first thing that asked for it
+	reason       ledger.Reason
+	cause, actor string
 }
 
-func (r *rebalanceStory) askedFor(cause, actor string) {
-	if r.cause == "" {
-		r.cause, r.actor = cause, actor
+func (r *rebalanceStory) askedFor(reason ledger.Reason, clientReason *string, actor string) {
+	if r.reason == "" {
+		r.reason, r.cause, r.actor = reason, withReason(reason, clientReason), actor
 	}
 }
 
-// noteRebalanced ends the story: the group is Stable or Empty.
+// noteRebalanced emits the event of a rebalance after which the group is Stable or Empty.
 func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
-	g.rebalance.askedFor("the coordinator asked for it", "")
-	message, took, cost := "group rebalanced", now.Sub(g.rebalance.began).Milliseconds(), ledger.Cost{}
-	if len(g.members) == 0 {
-		message = "group is empty"
-	} else if deref(g.protocol) != "cooperative-sticky" { // whose members go on consuming meanwhile (KIP-429)
-		cost.StalledMs = took
-	}
-	note(fx, ledger.Rebalance, message, g.id, "generation", g.generation, "members", len(g.members), "tookMs", took,
-		"cause", g.rebalance.cause, "actor", g.rebalance.actor, "cost", cost)
+	g.rebalance.askedFor(ledger.CoordinatorDecision, nil, "")
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: g.id, Reason: g.rebalance.reason, Cause: g.rebalance.cause, Actor: g.rebalance.actor,
+		Info: ledger.RebalanceInfo{
+			Generation: g.generation, Members: new(len(g.members)), TookMs: new(now.Sub(g.rebalance.began).Milliseconds()),
+			Eager: deref(g.protocol) != "cooperative-sticky", // KIP-429
+		},
+	})
 	g.rebalance = rebalanceStory{}
 }
 
-// noteGroupEpoch tells a rebalance of the consumer protocol. It has no cost: members go on consuming what they keep.
-func noteGroupEpoch(fx *Effects, group string, epoch int32, cause, actor string) {
-	note(fx, ledger.Rebalance, "group epoch raised", group, "groupEpoch", epoch, "cause", cause, "actor", actor)
+// noteGroupEpoch emits the event of a KIP-848 rebalance.
+func noteGroupEpoch(fx *Effects, group string, epoch int32, reason ledger.Reason, actor string) {
+	fx.Notes = append(fx.Notes, ledger.Entry{
+		Group: group, Reason: reason, Actor: actor, Info: ledger.RebalanceInfo{GroupEpoch: epoch},
+	})
 }
 
-// noteRaised tells why a heartbeat raised the group epoch.
+// noteRaised emits the event of a heartbeat that raised the group epoch.
 func (b *beat) noteRaised() {
-	cause, actor := "a member changed its subscription", ledger.Client(b.client.ClientID, b.client.ClientHost)
+	reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
 	if b.known == nil {
-		cause = "a member joined"
+		reason = ledger.NewMember
 	} else if !b.changed {
-		cause, actor = "its topics or its assignor changed", ""
+		reason, actor = ledger.MetadataChanged, ""
 	}
-	noteGroupEpoch(b.fx, b.g.id, b.epoch, cause, actor)
+	noteGroupEpoch(b.fx, b.g.id, b.epoch, reason, actor)
 }
 
 // epochlessEvery is how often a partition whose commits never have an epoch is told again, in milliseconds.
@@ -113,13 +129,16 @@ func reminderDue(group string, tp TopicPartition, before, now int64) bool {
 // noteCommit tells what is remarkable about a commit that is about to be written.
 func (s *Shard) noteCommit(fx *Effects, c committer, tp TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
+	emit := func(reason ledger.Reason, info ledger.Payload) {
+		fx.Notes = append(fx.Notes, ledger.Entry{
+			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c), Info: info,
+		})
+	}
 	if had && v.Offset < old.Offset {
-		note(fx, ledger.CommitMovedBack, "committed offset moved back", c.group, "topic", tp.Topic, "partition", tp.Partition, "from", old.Offset, "to", v.Offset,
-			"cause", "a lower offset was committed", "actor", s.actorOf(c), "cost", ledger.Cost{Records: old.Offset - v.Offset})
+		emit(ledger.LowerCommit, ledger.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
 	}
 	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 || reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
-		note(fx, ledger.EpochlessCommit, "offset committed without a leader epoch", c.group, "topic", tp.Topic, "partition", tp.Partition, "offset", v.Offset,
-			"cause", "the client sent a bare offset", "actor", s.actorOf(c))
+		emit(ledger.CommitWithoutEpoch, ledger.EpochlessCommitInfo{Offset: v.Offset})
 	}
 }
 
@@ -134,9 +153,12 @@ func (s *Shard) actorOf(c committer) string {
 }
 
 // removeOffset writes the tombstone of an offset, and tells what it was: nothing else will remember.
-func (s *Shard) removeOffset(fx *Effects, group string, tp TopicPartition, cause string) {
+func (s *Shard) removeOffset(fx *Effects, group string, tp TopicPartition, reason ledger.Reason, cause string) {
 	if old, ok := s.replicated.offset(group, tp); ok {
-		note(fx, ledger.OffsetRemoved, "committed offset removed", group, "topic", tp.Topic, "partition", tp.Partition, "offset", old.Offset, "cause", cause)
+		fx.Notes = append(fx.Notes, ledger.Entry{
+			Group: group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Cause: cause,
+			Info: ledger.OffsetRemovedInfo{Offset: old.Offset},
+		})
 	}
 	fx.Append(offsetTombstone(group, tp))
 }

@@ -1,12 +1,14 @@
 package group
 
 import (
-	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // What a shard tells the ledger, step by step: each note must hold its words, and there must be no others.
@@ -23,7 +25,9 @@ func TestNotes(t *testing.T) {
 			t.Fatalf("notes %v, want %q", fx.Notes, want)
 		}
 		for i, note := range fx.Notes {
-			if !strings.Contains(fmt.Sprint(note), want[i]) {
+			var line strings.Builder
+			ledger.Log(slog.New(slog.NewTextHandler(&line, nil)), note)
+			if !strings.Contains(line.String(), want[i]) {
 				t.Errorf("%q is missing in %v", want[i], note)
 			}
 		}
@@ -43,17 +47,29 @@ func TestNotes(t *testing.T) {
 		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range"}}}), "client app at 10.0.0.1")
 	tells(after(3 * time.Second))
 	write := tells(s.SyncGroup(now, 2, &kmsg.SyncGroupRequest{Group: "classic", Generation: 1, MemberID: "app-1"}))
-	tells(s.Finish(now, write, nil), "a member joined actor client app at 10.0.0.1 cost up to 3s without consuming")
+	tells(s.Finish(now, write, nil), `a member joined" actor="client app at 10.0.0.1" cost="up to 3s without consuming`)
 	tells(after(10*time.Second), "session timeout of 10s", "group is empty")
 
 	tells(s.ConsumerGroupHeartbeat(now, 3, client, &kmsg.ConsumerGroupHeartbeatRequest{Group: "next", MemberID: "m", RebalanceTimeoutMillis: 1000,
-		SubscribedTopicNames: []string{"t"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}), "member m", "a member joined")
+		SubscribedTopicNames: []string{"t"}, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{}}), "member=m", "a member joined")
 	tells(after(45*time.Second), "up to 45s without consuming", "a member left")
 
 	tells(commit(10, 0))
-	tells(commit(20, -1), "epochless-commit")
+	tells(commit(20, -1), "commit-without-epoch")
 	tells(commit(30, -1))
 	tells(commit(30, -1)) // an idle consumer has not moved back
 	tells(after(time.Hour))
-	tells(commit(5, -1), "cost 25 records", "epochless-commit")
+	tells(commit(5, -1), "25 records", "commit-without-epoch")
+}
+
+func TestOnlyKnownLeaveReasonsCountAsASlowPoll(t *testing.T) {
+	for text, want := range map[string]ledger.Reason{
+		"apollo service redeploy":            ledger.LeaveRequested,
+		"no heartbeat from the database":     ledger.LeaveRequested,
+		"consumer poll timeout has expired.": ledger.PollTimeout,
+	} {
+		if got := leftSaying(&text).reason; got != want {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
 }

@@ -306,7 +306,7 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 			tp := TopicPartition{t.Topic, p.Partition}
 			_, stored := s.replicated.offset(req.Group, tp)
 			if stored || s.replicated.isOpen(req.Group, tp) {
-				s.removeOffset(&fx, req.Group, tp, "a client deleted it (OffsetDelete)")
+				s.removeOffset(&fx, req.Group, tp, ledger.OffsetDeleted, "")
 			}
 		}
 		reply.Topics[i] = CommittedTopic{Topic: t.Topic, Partitions: results}
@@ -360,7 +360,7 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 				entry.TopicID != [16]byte{} && !slices.Contains(ids, entry.TopicID) {
 				continue
 			}
-			s.removeOffset(&fx, group, tp, ledger.TopicDeleted)
+			s.removeOffset(&fx, group, tp, ledger.TopicDeleted, "")
 		}
 	}
 	return fx

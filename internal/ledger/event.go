@@ -1,15 +1,14 @@
-// Package ledger is a node's memory of causes: every election, truncation, rebalance and the like as one typed event
-// that says why it happened, who did it and what it cost. docs/events.md is the operator's view of it.
+// Package ledger records a node's events: elections, truncations, rebalances and other changes, each with its reason,
+// actor and cost. docs/events.md describes them for operators.
 //
-// An event is emitted once, as a log line that has a [Kind] ([Kind.Tell]). The logger that [Ledger.Logger] returns
-// writes the line, counts it and keeps the event, so the three cannot disagree, and a package that emits events needs
-// nothing but its logger. Recording does no IO and waits for nobody.
+// Start with [Entry] and [Record]. An entry has a [Reason] code and one typed [Payload] per [Kind]. Record derives the
+// stored [Event], the counter and the log line from it, so the three cannot disagree.
+//
+// A [Ledger] is safe for concurrent use and bounded in memory. Its mutex is a leaf lock and is never held across IO.
 package ledger
 
 import (
-	"context"
 	"fmt"
-	"log/slog"
 	"strings"
 	"time"
 )
@@ -17,9 +16,6 @@ import (
 // Topic is the internal topic in which brokers retain their events, one JSON object a record. The only events
 // about it are what clients do to it: any other could come from writing events.
 const Topic = "__stele_events"
-
-// TopicDeleted is the message of the event that ends a topic's history, and the cause of what follows from it.
-const TopicDeleted = "topic deleted"
 
 // Kind says what sort of thing happened.
 type Kind string
@@ -58,6 +54,7 @@ type Event struct {
 	Node int32     `json:"node"` // that recorded it
 	ID
 	Kind    Kind   `json:"kind"`
+	Reason  Reason `json:"reason,omitempty"`  // empty in an overflow summary
 	Warning bool   `json:"warning,omitempty"` // something was lost, or is about to be
 	Message string `json:"message"`
 
@@ -68,7 +65,7 @@ type Event struct {
 	Cause string `json:"cause,omitempty"`
 	Actor string `json:"actor"` // a client, the controller, or the node itself
 	Cost  Cost   `json:"cost,omitzero"`
-	// Details are the other attributes of the log line: offsets, epochs, replicas.
+	// Details are the fields of the payload as text; see Decode.
 	Details map[string]string `json:"details,omitempty"`
 	// Coalesced, unless 0, says that this event stands for so many that were not kept one by one.
 	Coalesced int64 `json:"coalesced,omitempty"`
@@ -109,55 +106,6 @@ func Client(id, host string) string {
 	return fmt.Sprintf("client %s at %s", clipTo(id, maxText-64), strings.TrimPrefix(host, "/"))
 }
 
-type kindKey struct{}
-
-// Tell writes a log line that is also an event of this kind, whatever level the log is set to. The attributes topic,
-// partition, group, cause, actor and cost (a [Cost]) become the fields of those names, all others its details. With the
-// empty kind, or a logger that has no ledger, it is only a line.
-func (k Kind) Tell(logger *slog.Logger, level slog.Level, message string, args ...any) {
-	logger.Log(context.WithValue(context.Background(), kindKey{}, k), level, message, args...)
-}
-
-func kindOf(ctx context.Context) Kind {
-	kind, _ := ctx.Value(kindKey{}).(Kind)
-	return kind
-}
-
-// Note is a call of [Kind.Tell] as a value: a state machine returns it among its effects, and its runtime makes the call.
-type Note struct {
-	Kind    Kind
-	Level   slog.Level
-	Message string
-	Args    []any
-}
-
-// eventOf reads an event from its log line.
-func eventOf(kind Kind, line slog.Record) Event {
-	e := Event{Time: line.Time.UTC(), Kind: kind, Warning: line.Level >= slog.LevelWarn, Message: line.Message, Partition: -1}
-	for a := range line.Attrs {
-		switch a.Key {
-		case "topic":
-			e.Topic = clip(a.Value.String())
-		case "partition":
-			e.Partition = int32(a.Value.Int64())
-		case "group":
-			e.Group = clip(a.Value.String())
-		case "cause":
-			e.Cause = clip(a.Value.String())
-		case "actor":
-			e.Actor = clip(a.Value.String())
-		case "cost":
-			e.Cost, _ = a.Value.Any().(Cost)
-		default:
-			if e.Details == nil {
-				e.Details = map[string]string{}
-			}
-			e.Details[a.Key] = clip(a.Value.String())
-		}
-	}
-	return e
-}
-
 // maxText bounds each text of an event, in bytes: clients choose many of them.
 const maxText = 320
 
@@ -170,6 +118,3 @@ func clipTo(text string, size int) string {
 	}
 	return strings.Clone(text)
 }
-
-// UncleanElectionAsked is the message of the Admin event by which tools tell such an election from one that a setting allowed.
-const UncleanElectionAsked = "unclean election asked for"

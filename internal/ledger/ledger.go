@@ -2,9 +2,7 @@ package ledger
 
 import (
 	"cmp"
-	"context"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync"
 	"time"
@@ -182,36 +180,4 @@ func (l *Ledger) Counts() (byKind map[Kind]int64, lost int64) {
 		byKind[kind] = r.total
 	}
 	return byKind, l.lost
-}
-
-// Logger returns a logger that writes to next, and records here the lines that are events. Attributes that were bound
-// with With go to the line only.
-func (l *Ledger) Logger(next *slog.Logger) *slog.Logger { return slog.New(handler{l, next.Handler()}) }
-
-type handler struct {
-	ledger *Ledger
-	next   slog.Handler
-}
-
-func (h handler) Enabled(ctx context.Context, level slog.Level) bool {
-	return kindOf(ctx) != "" || h.next.Enabled(ctx, level)
-}
-
-func (h handler) Handle(ctx context.Context, line slog.Record) error {
-	// What is coalesced does not flood the log either. Warnings stay: they are then the only record of a loss.
-	if kind := kindOf(ctx); kind != "" && h.ledger.record(eventOf(kind, line)) && line.Level < slog.LevelWarn {
-		line.Level = slog.LevelDebug
-	}
-	if !h.next.Enabled(ctx, line.Level) {
-		return nil
-	}
-	return h.next.Handle(ctx, line)
-}
-
-func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.ledger, h.next.WithAttrs(attrs)}
-}
-
-func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.ledger, h.next.WithGroup(name)}
 }

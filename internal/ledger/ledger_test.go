@@ -18,17 +18,20 @@ func newLogged() (*Ledger, *slog.Logger, *bytes.Buffer) {
 // One call makes the line, the count and the event, whose JSON is a format that stays.
 func TestOneCallMakesLineCountAndEvent(t *testing.T) {
 	l, logger, lines := newLogged()
-	Truncation.Tell(logger, slog.LevelWarn, "cut", "topic", "t", "partition", int32(2), "to", 90, "cause", "why", "cost", Cost{Records: 30})
-	Election.Tell(logger, slog.LevelDebug, "quiet", "group", strings.Repeat("g", 1<<15))
-	Election.Tell(logger, slog.LevelInfo, "own", "topic", Topic)
+	Record(logger, Entry{Topic: "t", Partition: new(int32(2)), Reason: LogRecovered, Cause: "why", Info: TruncationInfo{From: 120, To: 90}})
+	Record(logger, Entry{Quiet: true, Group: strings.Repeat("g", 1<<15), Info: ElectionInfo{}})
+	Record(logger, Entry{Topic: Topic, Info: ElectionInfo{}})
 	logger.Info("plain")
 	events := l.Read(time.Now(), ID{}, 10).Events
 	if counts, _ := l.Counts(); len(events) != 2 || counts[Truncation] != 1 || counts[Election] != 1 || len(events[1].Group) > maxText+3 {
 		t.Fatalf("events %v, counts %v", events, counts)
 	}
-	const want = `"node":7,"incarnation":"one","sequence":1,"kind":"truncation","warning":true,"message":"cut","topic":"t","partition":2,"cause":"why","actor":"node 7","cost":{"records":30},"details":{"to":"90"}}`
+	const want = `"node":7,"incarnation":"one","sequence":1,"kind":"truncation","reason":"log-recovered","warning":true,"message":"log recovered","topic":"t","partition":2,"cause":"why","actor":"node 7","cost":{"records":30},"details":{"bytes":"0","from":"120","leaderEpoch":"0","to":"90"}}`
 	if got, _ := json.Marshal(events[0]); !strings.HasSuffix(string(got), want) {
 		t.Errorf("got %s", got)
+	}
+	if got := Decode[TruncationInfo](events[0]); got != (TruncationInfo{From: 120, To: 90}) {
+		t.Errorf("decoded %+v", got)
 	}
 	if text := lines.String(); strings.Count(text, "\n") != 3 || !strings.Contains(text, `cost="30 records"`) {
 		t.Errorf("lines:\n%s", text)
@@ -42,7 +45,7 @@ func TestRepeatsAreCoalesced(t *testing.T) {
 	for range 4 {
 		clients.Go(func() {
 			for range 250 {
-				OutOfRange.Tell(logger, slog.LevelInfo, "refused", "topic", "t")
+				Record(logger, Entry{Topic: "t", Info: OutOfRangeInfo{}})
 				l.Read(time.Now(), ID{}, 1)
 			}
 		})
@@ -91,10 +94,10 @@ func TestRingsDropTheOldest(t *testing.T) {
 	}
 }
 
-func BenchmarkTell(b *testing.B) {
+func BenchmarkRecord(b *testing.B) {
 	logger := New(1, "one").Logger(slog.New(slog.DiscardHandler))
 	for b.Loop() {
-		LogStart.Tell(logger, slog.LevelInfo, "log start moved", "topic", "t", "partition", 0, "from", 1000, "to", 2000, "cause", "retention.ms", "cost", Cost{Records: 1000})
+		Record(logger, Entry{Topic: "t", Reason: LogStartMoved, Cause: "retention.ms", Info: LogStartInfo{From: 1000, To: 2000}})
 	}
 }
 
@@ -102,10 +105,10 @@ func BenchmarkTell(b *testing.B) {
 func TestAStormHidesNoWarning(t *testing.T) {
 	l, logger, lines := newLogged()
 	for range perWindow {
-		Truncation.Tell(logger, slog.LevelInfo, "routine")
+		Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
 	}
-	Truncation.Tell(logger, slog.LevelWarn, "loss")
-	Truncation.Tell(logger, slog.LevelInfo, "routine")
+	Record(logger, Entry{Reason: LogRecovered, Cause: "loss", Info: TruncationInfo{}})
+	Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
 	sum := l.Read(time.Now().Add(window), ID{}, ringSize).Events[perWindow]
 	if logged := strings.Contains(lines.String(), "loss"); !logged || !sum.Warning {
 		t.Errorf("logged: %t, the sum: %+v", logged, sum)
@@ -128,7 +131,7 @@ func TestALongClientIDKeepsItsHost(t *testing.T) {
 	l, logger, _ := newLogged()
 	const host = "2001:1db8:1111:2222:3333:4444:5555:6666"
 	actor := Client(strings.Repeat("c", 1<<15), host)
-	Admin.Tell(logger, slog.LevelInfo, TopicDeleted, "actor", actor)
+	Record(logger, Entry{Reason: TopicDeleted, Actor: actor, Info: AdminInfo{}})
 	if got := l.Read(time.Now(), ID{}, 1).Events[0].Actor; got != actor || !strings.HasSuffix(got, host) {
 		t.Error(got)
 	}
@@ -137,8 +140,8 @@ func TestALongClientIDKeepsItsHost(t *testing.T) {
 // Whoever deletes the ledger's topic or shortens its retention leaves a trace.
 func TestChangesToTheTopicAreEvents(t *testing.T) {
 	l, logger, _ := newLogged()
-	Admin.Tell(logger, slog.LevelInfo, TopicDeleted, "topic", Topic)
-	ConfigChange.Tell(logger, slog.LevelInfo, "setting changed", "topic", Topic)
+	Record(logger, Entry{Reason: TopicDeleted, Topic: Topic, Info: AdminInfo{}})
+	Record(logger, Entry{Reason: SettingChanged, Topic: Topic, Info: ConfigInfo{}})
 	if events := l.Read(time.Now(), ID{}, 10).Events; len(events) != 2 {
 		t.Error(events)
 	}

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // CleanerOptions say how compaction runs, under Kafka's names (log.cleaner.*).
@@ -52,7 +54,7 @@ type Cleaner struct {
 	busy        map[*Log]bool
 	uncleanable map[*Log]Uncleanable
 	stats       CleanerStats
-	allowance   time.Time     // until when what was read and written so far is paid for
+	allowance   quota.Bucket  // of bytes read and written
 	changed     chan struct{} // holds one when the options have changed
 }
 
@@ -80,7 +82,7 @@ func (c *Cleaner) SetOptions(o CleanerOptions) {
 	if c.o == o {
 		return
 	}
-	c.o, c.allowance = o, time.Time{}
+	c.o, c.allowance = o, quota.Bucket{}
 	select {
 	case c.changed <- struct{}{}:
 	default:
@@ -248,12 +250,9 @@ func (c *Cleaner) throttle(ctx context.Context, bytes int) error {
 		c.mu.Unlock()
 		return nil
 	}
-	now := c.now()
-	if c.allowance.Before(now) {
-		c.allowance = now
-	}
-	c.allowance = c.allowance.Add(time.Duration(float64(bytes) / rate * float64(time.Second)))
-	ahead := c.allowance.Sub(now)
+	c.allowance.Refill(c.now(), rate, 0)
+	c.allowance.Take(float64(bytes))
+	ahead := c.allowance.Delay()
 	c.mu.Unlock()
 	if ahead <= throttleAhead {
 		return nil

@@ -164,7 +164,9 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	}
 	for _, ld := range d.dirs {
 		if ld.offline != nil {
-			ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is offline", "dir", ld.path, "cause", ld.offline)
+			ledger.Record(d.o.Logger, ledger.Entry{
+				Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(ld.offline), Info: ledger.DiskInfo{Dir: ld.path},
+			})
 		}
 	}
 	for range d.dirs {
@@ -348,7 +350,9 @@ func (d *Dirs) MarkOffline(path string, cause error) {
 	if !first {
 		return
 	}
-	ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is offline", "dir", path, "cause", cause)
+	ledger.Record(d.o.Logger, ledger.Entry{
+		Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(cause), Info: ledger.DiskInfo{Dir: path},
+	})
 	for _, l := range d.everyLog() {
 		if d.dirOf(l) == ld {
 			l.MarkOffline(cause)

@@ -1,6 +1,7 @@
 package log
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 
@@ -49,30 +50,42 @@ func (e Event) String() string {
 		e.LeaderEpoch, e.Cause)
 }
 
-func (e Event) level() slog.Level {
-	switch e.Kind {
-	case EventSegmentRolled:
-		return slog.LevelDebug
-	case EventRecovered, EventRebuilt, EventAppendTakenBack, EventHeldByFuture, EventUncleanable:
-		return slog.LevelWarn
-	case EventOffline, EventLost:
-		return slog.LevelError
-	default:
-		return slog.LevelInfo
+// report records an event in the ledger, or only logs it if it is routine.
+func (l *Log) report(e Event) {
+	change := ledger.LogChange{From: e.From, To: e.To, LeaderEpoch: e.LeaderEpoch, Bytes: e.Bytes}
+	record := func(reason ledger.Reason, info ledger.Payload) {
+		ledger.Record(l.o.Logger, ledger.Entry{
+			Topic: e.Topic, Partition: &e.Partition, Reason: reason, Cause: e.Cause, Info: info,
+		})
 	}
-}
-
-// inLedger is what the event is in the cause ledger when it is told at level; no kind for the routine of a healthy log.
-func (e Event) inLedger(level slog.Level) (ledger.Kind, ledger.Cost) {
+	logAt := func(level slog.Level) {
+		l.o.Logger.Log(context.Background(), level, e.Kind.String(), "topic", e.Topic, "partition", e.Partition,
+			"from", e.From, "to", e.To, "leaderEpoch", e.LeaderEpoch, "bytes", e.Bytes, "cause", e.Cause)
+	}
 	switch e.Kind {
-	case EventTruncated, EventStartedAt, EventRecovered:
-		return ledger.Truncation, ledger.Cost{Records: max(0, e.From-e.To), Bytes: e.Bytes}
+	case EventTruncated:
+		record(ledger.LogDiverged, ledger.TruncationInfo(change))
+	case EventStartedAt:
+		record(ledger.LogReset, ledger.TruncationInfo(change))
+	case EventRecovered:
+		record(ledger.LogRecovered, ledger.TruncationInfo(change))
 	case EventLogStartMoved:
-		return ledger.LogStart, ledger.Cost{Records: e.To - e.From}
-	case EventAppendTakenBack, EventLost, EventUncleanable:
-		if level > slog.LevelDebug {
-			return ledger.Disk, ledger.Cost{}
+		record(ledger.LogStartMoved, ledger.LogStartInfo(change))
+	case EventLost:
+		record(ledger.LogLost, ledger.DiskInfo{Log: &change})
+	case EventUncleanable:
+		record(ledger.LogUncleanable, ledger.DiskInfo{Log: &change})
+	case EventAppendTakenBack: // producers retry on a full disk
+		if ok, suppressed := l.rollbackLines.Allow(l.now(), 1); ok {
+			record(ledger.AppendRolledBack, ledger.DiskInfo{Log: &change, Suppressed: suppressed})
 		}
+	case EventSegmentRolled:
+		logAt(slog.LevelDebug)
+	case EventRebuilt, EventHeldByFuture:
+		logAt(slog.LevelWarn)
+	case EventOffline:
+		logAt(slog.LevelError)
+	default:
+		logAt(slog.LevelInfo)
 	}
-	return "", ledger.Cost{}
 }

@@ -5,6 +5,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -189,20 +190,14 @@ func (l *ladder) slack(free int64) int64 {
 }
 
 // pacer holds writers to a rate together, by telling each how long to wait after its write. The zero value is ready.
-type pacer struct {
-	owed float64 // bytes written above the rate
-	at   time.Time
-}
+type pacer struct{ bucket quota.Bucket }
 
 // took notes n bytes written at now under the rate, and says how long their writer must wait: nothing for what comes to
 // no more than a second's worth.
 func (p *pacer) took(n int64, perSecond float64, now time.Time) time.Duration {
-	if elapsed := now.Sub(p.at).Seconds(); elapsed > 0 {
-		p.owed = max(0, p.owed-elapsed*perSecond)
-		p.at = now
-	}
-	p.owed = min(p.owed+float64(n), perSecond*(1+longestThrottle.Seconds()))
-	return saturate.Seconds(max(0, p.owed/perSecond-1))
+	p.bucket.Refill(now, perSecond, perSecond)
+	p.bucket.TakeUpTo(float64(n), perSecond*longestThrottle.Seconds())
+	return p.bucket.Delay()
 }
 
 // NoRoomError says that a client's write was refused because the free space of its log directory is down to the

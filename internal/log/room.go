@@ -3,7 +3,6 @@ package log
 import (
 	"cmp"
 	"fmt"
-	"log/slog"
 	"math"
 	"path/filepath"
 	"slices"
@@ -207,32 +206,23 @@ func (d *Dirs) tellRoom(ld *logDir, before, level RoomLevel) {
 	if !ok {
 		return
 	}
-	what := []any{"dir", r.Path, "level", level.String(), "before", before.String(), "usableBytes", r.Usable, "totalBytes", r.Total,
-		"softLimitBytes", r.Limits.Soft, "reserveBytes", r.Limits.Reserve}
-	if r.HasPace {
-		what = append(what, "bytesPerSecond", int64(r.Pace))
+	space := &ledger.DiskSpace{
+		Level: level.String(), Before: before.String(), UsableBytes: r.Usable, TotalBytes: r.Total,
+		SoftLimitBytes: r.Limits.Soft, ReserveBytes: r.Limits.Reserve,
+		BytesPerSecond: int64(r.Pace), FullIn: r.TimeLeft.Round(time.Second),
 	}
-	if r.HasTimeLeft {
-		what = append(what, "fullIn", r.TimeLeft.Round(time.Second).String())
+	for _, g := range d.Growing(ld.path, 3) {
+		space.Growing = append(space.Growing, g.Topic)
 	}
-	if growing := d.Growing(ld.path, 3); len(growing) > 0 {
-		names := make([]string, len(growing))
-		for i, g := range growing {
-			names[i] = g.Topic
-		}
-		what = append(what, "growing", names)
+	reasons := map[RoomLevel]ledger.Reason{
+		RoomPlenty: ledger.DiskRecovered, RoomFilling: ledger.DiskFilling,
+		RoomSoft: ledger.DiskNearlyFull, RoomReserve: ledger.DiskFull,
 	}
-	what = append(what, "cause", fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB", r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20))
-	switch level {
-	case RoomReserve:
-		ledger.Disk.Tell(d.o.Logger, slog.LevelError, "log directory is full: clients' writes are refused until there is room; reads, deletes and commits go on", what...)
-	case RoomSoft:
-		ledger.Disk.Tell(d.o.Logger, slog.LevelWarn, "log directory is nearly full: retention runs now, producers are slowed down", what...)
-	case RoomFilling:
-		ledger.Disk.Tell(d.o.Logger, slog.LevelWarn, "log directory fills: at this pace writes will be refused", what...)
-	default:
-		ledger.Disk.Tell(d.o.Logger, slog.LevelInfo, "log directory has room again", what...)
-	}
+	ledger.Record(d.o.Logger, ledger.Entry{
+		Reason: reasons[level], Info: ledger.DiskInfo{Dir: r.Path, Space: space},
+		Cause: fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB",
+			r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20),
+	})
 }
 
 // growthStretch is how far back the growth of topics is measured, at most twice as far.

@@ -28,7 +28,7 @@ func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
 	if _, err := x.try(batch(1, 200, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Fatalf("append on a full disk: %v", err)
 	}
-	if told := strings.Count(lines.String(), "append taken back"); told != 2 || !strings.Contains(lines.String(), "notTold=99") {
+	if told := strings.Count(lines.String(), "append rolled back"); told != 2 || !strings.Contains(lines.String(), "suppressed=99") {
 		t.Errorf("%d lines:\n%s", told, lines.String())
 	}
 	if counted := x.count(EventAppendTakenBack); counted != 101 {

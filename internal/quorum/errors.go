@@ -14,8 +14,8 @@ var (
 	ErrNotController = controller.ErrNotController
 	// ErrNotLeaderOrFollower: the metadata log's leader is another node.
 	ErrNotLeaderOrFollower = errors.New("not the leader of the metadata log")
-	// ErrBrokerNotAvailable: this node is shutting down.
-	ErrBrokerNotAvailable = errors.New("node is shutting down")
+	// ErrBrokerNotAvailable: this controller has not finished starting, or is stopping.
+	ErrBrokerNotAvailable = errors.New("controller is not available")
 	// ErrInconsistentClusterID: the request names another cluster.
 	ErrInconsistentClusterID = errors.New("request is for another cluster")
 	// ErrInvalidRequest: a field of the request has a value it cannot have.

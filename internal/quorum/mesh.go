@@ -13,10 +13,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/wire"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // MeshOptions is what a mesh is made with. All but Addresses are required.
@@ -554,7 +556,7 @@ func (l *lane) failed(err error) {
 	}
 	l.drop()
 	l.report()
-	l.pause = min(max(2*l.pause, peerBackoff), peerBackoffMax)
+	l.pause = backoff.Next(l.pause, peerBackoff, peerBackoffMax)
 	timer := time.NewTimer(l.pause)
 	defer timer.Stop()
 	select {

@@ -9,13 +9,14 @@ import (
 	"path/filepath"
 	"time"
 
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	"go.etcd.io/raft/v3"
-	pb "go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -454,7 +455,9 @@ func (s *storage) untilRoom(f func() error) error {
 			return err
 		}
 		if !told {
-			ledger.Disk.Tell(s.logger, slog.LevelError, "the disk is full: the metadata log waits until there is room", "dir", s.dir, "cause", err)
+			ledger.Record(s.logger, ledger.Entry{
+				Reason: ledger.MetadataDiskFull, Cause: err.Error(), Info: ledger.DiskInfo{Dir: s.dir},
+			})
 		}
 	}
 }

@@ -1,8 +1,8 @@
 package replica
 
 import (
+	"cmp"
 	"fmt"
-	"log/slog"
 	"slices"
 	"strings"
 
@@ -33,9 +33,9 @@ func absence(img *metadata.Image, p *metadata.Partition, id int32) string {
 }
 
 // electionCause says why a partition has the leader and leader epoch that it has in after. before is nil at the start.
-func electionCause(before, after *metadata.Image, a assignment) string {
+func electionCause(before, after *metadata.Image, a assignment) (reason ledger.Reason, cause string) {
 	if before == nil {
-		return "this broker started"
+		return ledger.BrokerStarted, ""
 	}
 	var was *metadata.Partition
 	if t, ok := before.TopicByID(a.topic.ID); ok {
@@ -43,19 +43,19 @@ func electionCause(before, after *metadata.Image, a assignment) string {
 	}
 	switch {
 	case was == nil:
-		return "the partition was created"
+		return ledger.PartitionCreated, ""
 	case was.Leader == a.state.Leader:
-		return "its replicas changed"
+		return ledger.ReplicasChanged, ""
 	case was.Leader == metadata.NoLeader:
-		return "the partition had no leader"
+		return ledger.LeaderRestored, ""
 	}
 	if why := absence(after, a.state, was.Leader); why != "" {
-		return why
+		return ledger.LeaderUnavailable, why
 	}
 	if !slices.Contains(a.state.ISR, was.Leader) {
-		return fmt.Sprintf("broker %d is no longer in sync", was.Leader)
+		return ledger.LeaderUnavailable, fmt.Sprintf("broker %d is no longer in sync", was.Leader)
 	}
-	return "the preferred replica was elected"
+	return ledger.PreferredElection, ""
 }
 
 // isrCause says why each replica left or joined an in-sync set.
@@ -96,21 +96,30 @@ func (s *storm) witness(self int32, delta *metadata.Delta, changed []assignment)
 		if !registered || is.Fenced == (!known || was.Fenced) {
 			continue
 		}
-		message, cause := "broker is out of service", "the controller fenced it: its process ended, or its heartbeats stopped"
+		reason, cause := ledger.BrokerFenced, "the controller fenced it: its process ended, or its heartbeats stopped"
 		if !is.Fenced {
-			message, cause = "broker is in service", "it registered and caught up with the metadata"
+			reason, cause = ledger.BrokerUnfenced, "it registered and caught up with the metadata"
 		} else if was.InControlledShutdown || is.InControlledShutdown {
-			cause = "it was shut down"
+			reason, cause = ledger.BrokerShutDown, "controlled shutdown"
 		}
-		ledger.BrokerChange.Tell(s.logger, slog.LevelInfo, message, "broker", id, "brokerEpoch", is.Epoch, "cause", cause, "actor", "controller")
+		ledger.Record(s.logger, ledger.Entry{
+			Reason: reason, Cause: cause, Actor: "controller", Info: ledger.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
+		})
 	}
 	for _, a := range changed {
 		if a.state.Leader != metadata.NoLeader {
 			continue
 		}
 		if was, ok := s.before.Partition(a.topic.Name, a.state.ID); ok && was.Leader != metadata.NoLeader {
-			ledger.Election.Tell(s.logger, slog.LevelInfo, "partition has no leader", "topic", a.topic.Name, "partition", a.state.ID, "fromLeader", was.Leader,
-				"toLeader", a.state.Leader, "leaderEpoch", a.state.LeaderEpoch, "cause", electionCause(s.before, s.after, a)+", and no other replica is in sync", "actor", "controller")
+			_, cause := electionCause(s.before, s.after, a)
+			ledger.Record(s.logger, ledger.Entry{
+				Topic: a.topic.Name, Partition: &a.state.ID, Reason: ledger.LeaderUnavailable, Actor: "controller",
+				Cause: cmp.Or(cause, "the leader is unavailable") + ", and no other replica is in sync",
+				Info: ledger.ElectionInfo{
+					FromLeader: was.Leader, ToLeader: a.state.Leader, FromEpoch: was.LeaderEpoch, EndOffset: -1,
+					LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch, ISR: a.state.ISR,
+				},
+			})
 		}
 	}
 }

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
@@ -90,9 +88,13 @@ func (e *Events) offsetsCut(pos Positions, to int64) {
 // lost shows where the others cut their logs.
 func (s *storm) uncleanElection(is *Role, pos Positions) {
 	s.events.unclean.Add(1)
-	ledger.UncleanElection.Tell(s.logger, slog.LevelWarn, "unclean leader election: records that this replica does not have are lost", "topic", is.Topic, "partition", is.Partition,
-		"leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "highWatermark", pos.HighWatermark, "endOffset", pos.End,
-		"isr", is.ISR, "replicas", is.Replicas, "cause", "no replica that was in sync is there", "actor", "controller")
+	ledger.Record(s.logger, ledger.Entry{
+		Topic: is.Topic, Partition: &is.Partition, Reason: ledger.NoReplicaInSync, Actor: "controller",
+		Info: ledger.UncleanElectionInfo{
+			LeaderEpoch: is.LeaderEpoch, PartitionEpoch: is.PartitionEpoch, HighWatermark: pos.HighWatermark,
+			EndOffset: pos.End, ISR: is.ISR, Replicas: is.Replicas,
+		},
+	})
 }
 
 // applyLines is how many changes of one Apply are each told in full at info, fullLines how many requests in one second
@@ -108,7 +110,7 @@ type storm struct {
 	events        *Events
 	before, after *metadata.Image // before is nil for the first
 	told          int
-	more          map[RoleKind]int
+	created       int
 	drops         int
 }
 
@@ -118,21 +120,23 @@ func (s *storm) roleChange(was, is *Role, end int64, a assignment) {
 		return
 	}
 	s.events.roleChanged(is.Kind)
-	level := slog.LevelInfo
-	if s.told++; s.told > applyLines {
-		level = slog.LevelDebug
-		if s.more == nil {
-			s.more = map[RoleKind]int{}
-		}
-		s.more[is.Kind]++
+	entry := ledger.Entry{Topic: is.Topic, Partition: &is.Partition, Actor: "controller", Info: ledger.ElectionInfo{
+		Role: is.Kind.String(), FromLeader: was.Leader, ToLeader: is.Leader, FromEpoch: was.LeaderEpoch,
+		LeaderEpoch: is.LeaderEpoch, PartitionEpoch: is.PartitionEpoch, EndOffset: end, ISR: is.ISR,
+	}}
+	entry.Reason, entry.Cause = electionCause(s.before, s.after, a)
+	if entry.Reason == ledger.PartitionCreated {
+		s.created++
+		entry.Quiet = true
+	} else {
+		s.told++
+		entry.Quiet = s.told > applyLines
 	}
-	var kind ledger.Kind
-	if is.Kind == RoleLeader { // every replica has the line; one event is enough, from who knows where the epoch starts
-		kind = ledger.Election
+	if is.Kind == RoleLeader { // only the leader knows the start offset of the epoch
+		ledger.Record(s.logger, entry)
+	} else {
+		ledger.Log(s.logger, entry)
 	}
-	kind.Tell(s.logger, level, "leader change", "topic", is.Topic, "partition", is.Partition, "role", is.Kind.String(),
-		"fromLeader", was.Leader, "toLeader", is.Leader, "fromEpoch", was.LeaderEpoch, "leaderEpoch", is.LeaderEpoch,
-		"partitionEpoch", is.PartitionEpoch, "endOffset", end, "isr", is.ISR, "cause", electionCause(s.before, s.after, a), "actor", "controller")
 }
 
 // dropped tells that a replica was removed from here.
@@ -147,32 +151,15 @@ func (s *storm) dropped(p *Partition, cause string) {
 
 // done sums up what was told at debug only.
 func (s *storm) done(offset int64) {
+	if s.created > 0 {
+		s.logger.Info("partitions created", "partitions", s.created, "metadataOffset", offset)
+	}
 	if s.told > applyLines {
-		s.logger.Info("leader changes, more of the same", "leaders", s.more[RoleLeader], "followers", s.more[RoleFollower],
-			"none", s.more[RoleNone], "metadataOffset", offset)
+		s.logger.Info("partition state messages suppressed", "partitions", s.told-applyLines, "metadataOffset", offset)
 	}
 	if s.drops > applyLines {
-		s.logger.Info("replicas deleted, more of the same", "partitions", s.drops-applyLines, "metadataOffset", offset)
+		s.logger.Info("replica deletion messages suppressed", "partitions", s.drops-applyLines, "metadataOffset", offset)
 	}
-}
-
-// throttle lets fullLines lines through in each second.
-type throttle struct {
-	mu     sync.Mutex
-	second time.Time
-	lines  int
-}
-
-// take says whether a line may be told in full, and how many of an earlier second were not, the first time it can.
-func (t *throttle) take(now time.Time) (full bool, hidden int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if now.Sub(t.second) >= time.Second {
-		hidden = max(0, t.lines-fullLines)
-		t.second, t.lines = now, 0
-	}
-	t.lines++
-	return t.lines <= fullLines, hidden
 }
 
 // tellEpoch tells and counts that a request was refused for its leader epoch; other errors are not its business.
@@ -194,9 +181,9 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 	default:
 		return
 	}
-	full, hidden := m.epochLines.take(m.now())
+	full, hidden := m.epochLines.Allow(m.now(), fullLines)
 	if hidden > 0 {
-		m.o.Logger.Info("fenced or unknown leader epochs, more of the same", "partitions", hidden)
+		m.o.Logger.Info("fenced or unknown leader epoch messages suppressed", "partitions", hidden)
 	}
 	level := slog.LevelInfo
 	if !full {
@@ -219,19 +206,20 @@ func (m *Manager) tellISR(p *Partition, was, is *Role) {
 	} else if !tooFew {
 		return // the election has told who is in sync
 	}
-	full, hidden := m.isrLines.take(m.now())
+	full, hidden := m.isrLines.Allow(m.now(), fullLines)
 	if hidden > 0 {
-		m.o.Logger.Info("isr changes, more of the same", "partitions", hidden)
+		m.o.Logger.Info("ISR change messages suppressed", "partitions", hidden)
 	}
-	level, message := slog.LevelInfo, "isr change"
+	reason := ledger.ISRExpanded
 	if tooFew {
-		level, message = slog.LevelWarn, "isr change: fewer than min.insync.replicas, writes with acks=all are refused"
+		reason = ledger.BelowMinISR
+	} else if len(is.ISR) < len(was.ISR) {
+		reason = ledger.ISRShrunk
 	}
-	if !full {
-		level = slog.LevelDebug
-	}
-	ledger.ISRChange.Tell(m.o.Logger, level, message, "topic", is.Topic, "partition", is.Partition, "from", was.ISR,
-		"to", is.ISR, "leaderEpoch", is.LeaderEpoch, "partitionEpoch", is.PartitionEpoch, "cause", isrCause(m.image.Load(), was, is))
+	ledger.Record(m.o.Logger, ledger.Entry{
+		Topic: is.Topic, Partition: &is.Partition, Reason: reason, Cause: isrCause(m.image.Load(), was, is), Quiet: !full,
+		Info: ledger.ISRInfo{From: was.ISR, To: is.ISR, LeaderEpoch: is.LeaderEpoch, PartitionEpoch: is.PartitionEpoch},
+	})
 }
 
 // FollowEvent is what a follower made of its leader's answer for one partition: the step it took, with the error that it

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -349,7 +350,7 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 		f.trouble = reason
 		f.m.o.Logger.Info("leader not reached, asking again", "leader", f.key.leader, "cause", reason)
 	}
-	f.interval = min(max(2*f.interval, firstBackoff), f.m.o.FetchBackoff)
+	f.interval = backoff.Next(f.interval, firstBackoff, f.m.o.FetchBackoff)
 	f.idle(ctx, f.m.now().Add(f.interval))
 }
 
@@ -453,7 +454,7 @@ func (f *fetcher) settle(a asked, step FollowStep, err error) {
 	s := a.s
 	switch step {
 	case FollowBackoff, FollowTiered:
-		s.pause = min(max(2*s.pause, firstBackoff), f.m.o.FetchBackoff)
+		s.pause = backoff.Next(s.pause, firstBackoff, f.m.o.FetchBackoff)
 		s.until = f.m.now().Add(s.pause)
 	case FollowStop:
 		s.stopped = true

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // TopicConfig is what a partition needs of its topic's effective configuration.
@@ -117,8 +118,8 @@ type Manager struct {
 	// unopened are partitions that belong here and whose logs could not be opened, with the reason.
 	unopened map[topicPartition]error
 
-	isrLines   throttle
-	epochLines throttle
+	isrLines   quota.LogLimiter
+	epochLines quota.LogLimiter
 
 	failedMu   sync.Mutex
 	failedDirs map[string]bool

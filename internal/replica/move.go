@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
@@ -233,7 +234,7 @@ func (mv *move) run(ctx context.Context) error {
 			return err
 		case err != nil:
 			mv.tell("copying pauses", err)
-			pause = min(max(2*pause, firstBackoff), mv.m.o.FetchBackoff)
+			pause = backoff.Next(pause, firstBackoff, mv.m.o.FetchBackoff)
 		default:
 			pause, mv.trouble = 0, ""
 		}

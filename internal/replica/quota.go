@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/saturate"
+	"github.com/stelelog/stele/internal/quota"
 )
 
 // Rates bound replication, in bytes per second; math.MaxInt64: not bounded.
@@ -37,8 +37,7 @@ type byteRate struct {
 	mu      sync.Mutex
 	bounded bool
 	rate    float64 // bytes per second
-	credit  float64 // bytes; negative: a debt
-	at      time.Time
+	bucket  quota.Bucket
 }
 
 // set changes the rate.
@@ -46,20 +45,14 @@ func (r *byteRate) set(perSecond int64, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.refill(now)
-	bounded := perSecond != math.MaxInt64
-	if bounded && !r.bounded {
-		r.credit, r.at = float64(perSecond), now
+	if !r.bounded {
+		r.bucket = quota.Bucket{}
 	}
-	r.bounded, r.rate = bounded, float64(perSecond)
-	r.credit = min(r.credit, r.rate)
+	r.bounded, r.rate = perSecond != math.MaxInt64, float64(perSecond)
+	r.refill(now)
 }
 
-func (r *byteRate) refill(now time.Time) {
-	if r.bounded && now.After(r.at) {
-		r.credit = min(r.rate, r.credit+r.rate*now.Sub(r.at).Seconds())
-		r.at = now
-	}
-}
+func (r *byteRate) refill(now time.Time) { r.bucket.Refill(now, r.rate, r.rate) }
 
 // debtSeconds bounds a debt, as the window of Kafka's quotas does. Replicas in sync are counted and never wait: an hour in
 // which they took more than the rate must not cost a new replica the next hour.
@@ -71,8 +64,7 @@ func (r *byteRate) took(n int, now time.Time) {
 	defer r.mu.Unlock()
 	if r.bounded {
 		r.refill(now)
-		deepest := min(r.credit, -max(r.rate*debtSeconds, float64(n)))
-		r.credit = max(r.credit-float64(n), deepest)
+		r.bucket.TakeUpTo(float64(n), max(r.rate*debtSeconds, float64(n)))
 	}
 }
 
@@ -98,12 +90,12 @@ func (r *byteRate) pause(now time.Time) time.Duration {
 	}
 	r.refill(now)
 	switch {
-	case r.credit > 0:
+	case r.bucket.Tokens() > 0:
 		return 0
 	case r.rate <= 0:
 		return maxPause
 	}
-	return min(maxPause, saturate.Seconds((1-r.credit)/r.rate)+time.Millisecond)
+	return min(maxPause, r.bucket.Delay()+time.Millisecond)
 }
 
 // setRates takes over the configured rates.

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -59,20 +58,24 @@ func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
 	if !errors.As(err, &out) {
 		return
 	}
-	cause, cost := "has a leader epoch that this log does not know", ledger.Cost{}
+	reason, cause := ledger.UnknownEpoch, "has a leader epoch that is not in the log"
 	if out.Requested < out.LogStart {
-		cause, cost.Records = "is below the log start", out.LogStart-max(0, out.Requested)
+		reason, cause = ledger.BelowLogStart, "is below the log start"
 	} else if out.Requested > out.LogEnd {
-		cause = "is beyond the log end"
+		reason, cause = ledger.BeyondLogEnd, "is beyond the log end"
 	}
-	ledger.OutOfRange.Tell(a.Logger, slog.LevelInfo, "fetch out of range", "topic", out.Topic, "partition", out.Partition, "offset", out.Requested,
-		"logStart", out.LogStart, "logEnd", out.LogEnd, "cause", fmt.Sprintf("offset %d %s", out.Requested, cause), "actor", r.actor(), "cost", cost)
+	ledger.Record(a.Logger, ledger.Entry{
+		Topic: out.Topic, Partition: &out.Partition, Reason: reason, Actor: r.actor(),
+		Cause: fmt.Sprintf("offset %d %s", out.Requested, cause),
+		Info:  ledger.OutOfRangeInfo{Offset: out.Requested, LogStart: out.LogStart, LogEnd: out.LogEnd},
+	})
 }
 
-// tellDone tells something that was done because the request asked for it.
-func (r *Request) tellDone(kind ledger.Kind, message string, args ...any) {
-	cause := fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
-	kind.Tell(r.conn.srv.log, slog.LevelInfo, message, append(args, "cause", cause, "actor", r.actor())...)
+// tellDone records an event with the request as its cause and the client as its actor.
+func (r *Request) tellDone(entry ledger.Entry) {
+	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
+	entry.Actor = r.actor()
+	ledger.Record(r.conn.srv.log, entry)
 }
 
 // tellForwarded is tellChanges for the frame that the controller answered with.
@@ -86,44 +89,44 @@ func (r *Request) tellForwarded(before *metadata.Image, answer []byte) {
 // tellChanges tells what an administrator's request has changed, by its answer. That is the task of the node that the
 // client spoke to: the metadata log does not say who asked.
 func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
-	done := func(code int16, message, topic string, args ...any) {
+	done := func(code int16, reason ledger.Reason, topic string, partition *int32, info ledger.AdminInfo) {
 		if code == 0 {
-			r.tellDone(ledger.Admin, message, append([]any{"topic", topic}, args...)...)
+			r.tellDone(ledger.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
 		}
 	}
 	switch resp := resp.(type) {
 	case *kmsg.CreateTopicsResponse:
 		for _, t := range resp.Topics {
 			if !r.Msg.(*kmsg.CreateTopicsRequest).ValidateOnly {
-				done(t.ErrorCode, "topic created", t.Topic)
+				done(t.ErrorCode, ledger.TopicCreated, t.Topic, nil, ledger.AdminInfo{})
 			}
 		}
 	case *kmsg.CreatePartitionsResponse:
 		for _, t := range resp.Topics {
 			if !r.Msg.(*kmsg.CreatePartitionsRequest).ValidateOnly {
-				done(t.ErrorCode, "partitions added", t.Topic)
+				done(t.ErrorCode, ledger.PartitionsAdded, t.Topic, nil, ledger.AdminInfo{})
 			}
 		}
 	case *kmsg.DeleteTopicsResponse:
 		for _, t := range resp.Topics {
 			if t.Topic != nil {
-				done(t.ErrorCode, ledger.TopicDeleted, *t.Topic)
+				done(t.ErrorCode, ledger.TopicDeleted, *t.Topic, nil, ledger.AdminInfo{})
 			}
 		}
 	case *kmsg.DeleteRecordsResponse:
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				done(p.ErrorCode, "records deleted", t.Topic, "partition", p.Partition, "below", p.LowWatermark)
+				done(p.ErrorCode, ledger.RecordsDeleted, t.Topic, &p.Partition, ledger.AdminInfo{Below: &p.LowWatermark})
 			}
 		}
 	case *kmsg.ElectLeadersResponse:
-		message := "election asked for"
+		reason := ledger.ElectionRequested
 		if r.Msg.(*kmsg.ElectLeadersRequest).ElectionType == 1 {
-			message = ledger.UncleanElectionAsked
+			reason = ledger.UncleanElectionRequested
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				done(p.ErrorCode, message, t.Topic, "partition", p.Partition)
+				done(p.ErrorCode, reason, t.Topic, &p.Partition, ledger.AdminInfo{})
 			}
 		}
 	case *kmsg.AlterPartitionAssignmentsResponse:
@@ -136,9 +139,9 @@ func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				if replicas := wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
-					done(p.ErrorCode, "reassignment asked for", t.Topic, "partition", p.Partition, "replicas", replicas)
+					done(p.ErrorCode, ledger.ReassignmentRequested, t.Topic, &p.Partition, ledger.AdminInfo{Replicas: replicas})
 				} else {
-					done(p.ErrorCode, "reassignment cancelled", t.Topic, "partition", p.Partition)
+					done(p.ErrorCode, ledger.ReassignmentCancelled, t.Topic, &p.Partition, ledger.AdminInfo{})
 				}
 			}
 		}
@@ -189,22 +192,24 @@ func (c configResource) storedIn(image *metadata.Image) map[string]string {
 
 // tellSetting tells the change of one setting. Values that DescribeConfigs would hide are left out.
 func (r *Request) tellSetting(of configResource, old map[string]string, change configOp) {
-	args, secret := []any{"resource", strings.TrimSpace(strings.ToLower(of.kind.String()) + " " + of.name)}, false
+	entry := ledger.Entry{Reason: ledger.SettingChanged}
+	info := ledger.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}
+	if value, ok := old[change.name]; ok {
+		info.Was = &value
+	}
 	switch of.kind {
 	case kmsg.ConfigResourceTypeTopic:
-		args = []any{"topic", of.name}
+		entry.Topic = of.name
 	case kmsg.ConfigResourceTypeGroupConfig:
-		args = []any{"group", of.name}
+		entry.Group = of.name
 	case kmsg.ConfigResourceTypeBroker:
-		def, known := config.BrokerDef(change.name)
-		secret = !known || def.Sensitive()
+		if def, known := config.LookupBroker(change.name); !known || def.Sensitive() {
+			info.Was, info.Value = nil, nil
+		}
+		fallthrough
+	default:
+		info.Resource = strings.TrimSpace(strings.ToLower(of.kind.String()) + " " + of.name)
 	}
-	args = append(args, "name", change.name, "operation", strings.ToLower(change.op.String()))
-	if value, ok := old[change.name]; ok && !secret {
-		args = append(args, "was", value)
-	}
-	if change.value != nil && !secret {
-		args = append(args, "value", *change.value)
-	}
-	r.tellDone(ledger.ConfigChange, "setting changed", args...)
+	entry.Info = info
+	r.tellDone(entry)
 }

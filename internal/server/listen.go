@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -62,7 +63,7 @@ func (s *Server) accept(ln *listener) {
 		}
 		if err != nil {
 			// Out of descriptors, most likely: others must close before another try makes sense.
-			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
+			pause = backoff.Next(pause, 5*time.Millisecond, time.Second)
 			s.log.Warn("cannot accept connections for a moment", "listener", ln.name, "cause", err, "pause", pause)
 			select {
 			case <-time.After(pause):

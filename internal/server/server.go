@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -95,7 +96,7 @@ type Server struct {
 	budget  *Budget
 	answers *answers
 	metrics *metrics
-	lines   connLines
+	lines   quota.LogLimiter
 
 	nextConn  atomic.Uint64
 	listeners []*listener

@@ -56,7 +56,7 @@ type Effects[R any] struct {
 	// goroutine, and its outcome given to the shard as an event. When ctx ends it returns soon, with what it has by then.
 	Beside func(ctx context.Context) any
 	// Notes are what the shard has decided, for the cause ledger. They do not wait for the records to be committed.
-	Notes []ledger.Note
+	Notes []ledger.Entry
 }
 
 // Append adds records.

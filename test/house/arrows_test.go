@@ -13,51 +13,65 @@ import (
 
 const module = "github.com/stelelog/stele"
 
-// arrows is the law: what of ours each package may import directly. A package
-// missing here may not exist; an import missing here may not be made. "*" allows
-// every package that stands earlier in `order`.
-var arrows = map[string][]string{
-	"internal/saturate":    {},
-	"internal/vfs":         {},
-	"internal/record":      {},
-	"internal/wire":        {},
-	"internal/config":      {"internal/saturate"},
-	"internal/quota":       {},
-	"internal/telemetry":   {},
-	"internal/ledger":      {},
-	"internal/epoch":       {"internal/vfs"},
-	"internal/metadata":    {"internal/config"},
-	"internal/log":         {"internal/saturate", "internal/ledger", "internal/record", "internal/epoch", "internal/vfs"},
-	"internal/tier":        {"internal/log", "internal/record", "internal/epoch", "internal/vfs"},
-	"internal/security":    {"internal/metadata"},
-	"internal/controller":  {"internal/saturate", "internal/metadata", "internal/config"},
-	"internal/shard":       {"internal/ledger"},
-	"internal/group":       {"internal/saturate", "internal/ledger", "internal/metadata", "internal/shard"},
-	"internal/txn":         {"internal/metadata", "internal/shard"},
-	"internal/quorum":      {"internal/ledger", "internal/controller", "internal/metadata", "internal/log", "internal/record", "internal/epoch", "internal/wire", "internal/vfs"},
-	"internal/replica":     {"internal/saturate", "internal/ledger", "internal/log", "internal/tier", "internal/epoch", "internal/record", "internal/metadata"},
-	"internal/coordinator": {"internal/shard", "internal/group", "internal/txn", "internal/replica", "internal/metadata", "internal/record"},
-	"internal/broker":      {"*"},
-	"internal/server":      {"*"},
-	"internal/console":     {},
-	"consumer":             {"internal/record"},
-	"internal/cli":         {"*", "consumer"},
-	"cmd/stele":            {"internal/cli"},
+// A layer is a package with the project packages that it may import directly. Names omit the prefix "internal/".
+type layer struct {
+	name string
+	// imports is separated by spaces. "*" allows every earlier layer. Every layer may import the earlier basic ones.
+	imports string
+	traits  trait
 }
 
-// order is the list of rooms from the cellar up; "*" in arrows means "anything
-// above me in this list", which is anything written earlier.
-var order = []string{
-	"internal/saturate", "internal/vfs", "internal/record", "internal/wire", "internal/config", "internal/quota", "internal/telemetry", "internal/ledger",
-	"internal/epoch", "internal/metadata", "internal/log", "internal/tier", "internal/security", "internal/controller",
-	"internal/shard", "internal/group", "internal/txn", "internal/quorum", "internal/replica", "internal/coordinator", "internal/broker",
-	"internal/server", "internal/console", "consumer", "internal/cli", "cmd/stele",
+type trait int
+
+const (
+	basic     trait = 1 << iota // any later layer may import it
+	offline                     // links no network package, even through a library
+	noEffects                   // uses no clock, goroutine, global randomness or operating system; see rules
+	pureLayer = offline | noEffects
+)
+
+// layers lists every production package, lowest first.
+var layers = []layer{
+	{"kafka", "", basic | pureLayer},
+	{"saturate", "", basic | pureLayer},
+	{"backoff", "", basic | pureLayer},
+	{"quota", "", basic | pureLayer},
+	{"vfs", "", offline},
+	{"record", "", pureLayer},
+	{"config", "", pureLayer},
+	{"telemetry", "", 0},
+	{"codec", "", pureLayer},
+	{"wire", "", 0},
+	{"ledger", "", offline},
+	{"epoch", "vfs", pureLayer},
+	{"metadata", "config codec", pureLayer},
+	{"security", "metadata", 0},
+	{"log/index", "record vfs", pureLayer},
+	{"log/producer", "record vfs log/index", pureLayer},
+	{"log/diskspace", "vfs", offline},
+	{"log", "ledger record epoch vfs log/index log/producer log/diskspace", offline},
+	{"controller", "metadata config", pureLayer},
+	{"shard", "ledger", pureLayer},
+	{"group", "codec ledger metadata shard", pureLayer},
+	{"txn", "codec metadata shard", pureLayer},
+	{"replica/core", "epoch", pureLayer},
+	{"replica", "ledger log log/index log/producer log/diskspace epoch record metadata replica/core", 0},
+	{"quorum", "codec ledger controller metadata log record epoch wire vfs", 0},
+	{"coordinator", "ledger shard group txn replica replica/core metadata record", 0},
+	{"broker", "*", 0},
+	{"network", "wire security config telemetry", 0},
+	{"server", "*", 0},
+	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn quorum", 0},
+	{"consumer", "record", 0},
+	{"admin", "record config wire ledger metadata consumer", 0},
+	{"node", "*", 0},
+	{"cli", "*", 0},
+	{"cmd/stele", "cli", 0},
 }
 
-// networkless packages hold state machines, formats or files: they may not reach a
-// network package, also not through a library.
-var networkless = []string{
-	"internal/controller", "internal/shard", "internal/group", "internal/txn", "internal/metadata", "internal/config", "internal/record", "internal/epoch", "internal/log", "internal/vfs",
+// layerOf returns the index of the layer in a directory relative to the module root, or -1.
+func layerOf(dir string) int {
+	return slices.IndexFunc(layers, func(l layer) bool { return l.name == strings.TrimPrefix(dir, "internal/") })
 }
 
 type goPackage struct {
@@ -101,89 +115,36 @@ func root(t *testing.T) string {
 	return dir
 }
 
-// room gives the house's name of a package of ours ("internal/log" also for its
-// subpackages), and false for packages outside the house (test, bench).
-func room(importPath string) (string, bool) {
-	path, ours := strings.CutPrefix(importPath, module+"/")
-	if !ours {
-		return "", false
+func mayImport(from, to int) bool {
+	if to < 0 || to >= from {
+		return false
 	}
-	for _, name := range order {
-		if path == name || strings.HasPrefix(path, name+"/") {
-			return name, true
-		}
-	}
-	return path, !strings.HasPrefix(path, "test/") && !strings.HasPrefix(path, "bench")
+	allowed := layers[from].imports
+	return layers[to].traits&basic != 0 || allowed == "*" || slices.Contains(strings.Fields(allowed), layers[to].name)
 }
 
-func allowed(from, to string) bool {
-	if from == to {
-		return true
-	}
-	law := arrows[from]
-	if slices.Contains(law, to) {
-		return true
-	}
-	return slices.Contains(law, "*") && slices.Index(order, to) >= 0 && slices.Index(order, to) < slices.Index(order, from)
-}
-
-// reach is everything that the law lets a room arrive at, following arrows to the end.
-func reach(from string) map[string]bool {
-	seen := map[string]bool{from: true}
-	for queue := []string{from}; len(queue) > 0; queue = queue[1:] {
-		for _, to := range order {
-			if !seen[to] && allowed(queue[0], to) {
-				seen[to] = true
-				queue = append(queue, to)
-			}
-		}
-	}
-	return seen
-}
-
-// Every import between packages of ours follows an arrow of the house, directly
-// and to the end of the chain.
-func TestImportsFollowTheArrows(t *testing.T) {
+func TestImportsFollowTheLayers(t *testing.T) {
 	t.Parallel()
 	for _, p := range listPackages(t, "./...") {
-		from, ours := room(p.ImportPath)
-		if !ours {
+		dir := strings.TrimPrefix(p.ImportPath, module+"/")
+		if under(dir+"/", "test", "bench") {
 			continue
 		}
-		if _, known := arrows[from]; !known {
-			t.Errorf("%s: this room is not in the house; if it must exist, add it to `arrows` and `order` with what it may import", p.ImportPath)
+		from := layerOf(dir)
+		if from < 0 {
+			t.Errorf("%s has no layer; add it to layers", dir)
 			continue
 		}
 		for _, imported := range p.Imports {
-			if to, ours := room(imported); ours && !allowed(from, to) {
-				t.Errorf("%s imports %s: %s may import only %v; if two rooms need each other, put the third idea below both", p.ImportPath, imported, from, arrows[from])
+			if to, ours := strings.CutPrefix(imported, module+"/"); ours && !mayImport(from, layerOf(to)) {
+				t.Errorf("%s imports %s but may import only %q; move shared code to a lower layer", dir, to, layers[from].imports)
+			}
+			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" {
+				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)
 			}
 		}
-		reachable := reach(from)
-		for _, dep := range p.Deps {
-			if to, ours := room(dep); ours && !reachable[to] {
-				t.Errorf("%s reaches %s, which no chain of arrows allows", p.ImportPath, dep)
-			}
-			if strings.HasPrefix(dep, module+"/test/") || strings.HasPrefix(dep, module+"/bench") {
-				t.Errorf("%s reaches %s: nothing imports tests or benchmarks", p.ImportPath, dep)
-			}
-		}
-	}
-}
-
-// The state machines and formats link no network package, also transitively: that
-// is what lets the simulator run them on one thread.
-func TestPureRoomsLinkNoNetwork(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t, "./internal/...") {
-		from, _ := room(p.ImportPath)
-		if !slices.Contains(networkless, from) {
-			continue
-		}
-		for _, dep := range p.Deps {
-			if dep == "net" || strings.HasPrefix(dep, "net/http") {
-				t.Errorf("%s links %s: keep IO at the edges (find the chain with: go list -deps %s)", p.ImportPath, dep, p.ImportPath)
-			}
+		if layers[from].traits&offline != 0 && slices.Contains(p.Deps, "net") {
+			t.Errorf("%s links package net; find the import with: go list -deps ./%s", dir, dir)
 		}
 	}
 }

@@ -31,7 +31,8 @@ func under(path string, rooms ...string) bool {
 
 // pure says that a file belongs to a state machine or a format: what it does follows from its arguments alone.
 func pure(path string) bool {
-	return !isTest(path) && under(path, "internal/controller", "internal/group", "internal/txn", "internal/metadata", "internal/record", "internal/epoch")
+	i := layerOf(filepath.Dir(path))
+	return !isTest(path) && i >= 0 && layers[i].traits&noEffects != 0
 }
 
 var rules = []rule{
@@ -83,7 +84,7 @@ var rules = []rule{
 		name:    "protocol error codes outside server",
 		pattern: regexp.MustCompile(`"github.com/twmb/franz-go/pkg/kerr"`),
 		in: func(p string) bool {
-			return !isTest(p) && under(p, "internal") && !under(p, "internal/server", "internal/cli", "internal/broker", "internal/console")
+			return !isTest(p) && under(p, "internal") && !under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/admin", "internal/node")
 		},
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",
 	},

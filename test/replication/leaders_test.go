@@ -196,7 +196,7 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	c.brokers[2].start()
 	c.led("t", 1, 1, 2)
 	c.equal("t", 500, 1, 2)
-	if lines := c.brokers[1].lines("isr change", `"to":[1,2]`); len(lines) != 1 {
+	if lines := c.brokers[1].lines("ISR expanded", `"to":[1,2]`); len(lines) != 1 {
 		t.Errorf("%d expansions", len(lines))
 	}
 }

@@ -1,0 +1,253 @@
+package ledger
+
+import (
+	"log/slog"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Payload is the typed content of an event; there is one struct per Kind. Each field is stored in Event.Details and
+// logged under the key in its detail tag. Fields tagged "omit" are left out when zero.
+type Payload interface {
+	// describe returns the kind, the cost and the message. An empty message selects the reason's description.
+	describe(Reason) (Kind, Cost, string)
+}
+
+// ElectionInfo describes a new leader or leader epoch. ToLeader is -1 if the partition has no leader.
+type ElectionInfo struct {
+	Role           string  `detail:"role,omit"`
+	FromLeader     int32   `detail:"fromLeader"`
+	ToLeader       int32   `detail:"toLeader"`
+	FromEpoch      int32   `detail:"fromEpoch"`
+	LeaderEpoch    int32   `detail:"leaderEpoch"`
+	PartitionEpoch int32   `detail:"partitionEpoch"`
+	EndOffset      int64   `detail:"endOffset"` // -1 if unknown
+	ISR            []int32 `detail:"isr"`
+}
+
+func (p ElectionInfo) describe(reason Reason) (Kind, Cost, string) {
+	switch {
+	case reason == PartitionCreated:
+		return Election, Cost{}, "partition created"
+	case reason == BrokerStarted:
+		return Election, Cost{}, "partition loaded"
+	case p.ToLeader < 0:
+		return Election, Cost{}, "partition has no leader"
+	}
+	return Election, Cost{}, "leader change"
+}
+
+// UncleanElectionInfo describes the log of a new leader that was not in sync.
+type UncleanElectionInfo struct {
+	LeaderEpoch    int32   `detail:"leaderEpoch"`
+	PartitionEpoch int32   `detail:"partitionEpoch"`
+	HighWatermark  int64   `detail:"highWatermark"`
+	EndOffset      int64   `detail:"endOffset"`
+	ISR            []int32 `detail:"isr"`
+	Replicas       []int32 `detail:"replicas"`
+}
+
+func (UncleanElectionInfo) describe(Reason) (Kind, Cost, string) {
+	return UncleanElection, Cost{}, "unclean leader election: records that this replica does not have are lost"
+}
+
+// ISRInfo describes a committed ISR change.
+type ISRInfo struct {
+	From           []int32 `detail:"from"`
+	To             []int32 `detail:"to"`
+	LeaderEpoch    int32   `detail:"leaderEpoch"`
+	PartitionEpoch int32   `detail:"partitionEpoch"`
+}
+
+func (ISRInfo) describe(Reason) (Kind, Cost, string) { return ISRChange, Cost{}, "" }
+
+// LogChange holds the offsets before and after a change to a log, and the bytes that it removed.
+type LogChange struct {
+	From        int64 `detail:"from"`
+	To          int64 `detail:"to"`
+	LeaderEpoch int32 `detail:"leaderEpoch"` // -1 if the log has none
+	Bytes       int64 `detail:"bytes"`
+}
+
+// TruncationInfo describes a move of the log end offset.
+type TruncationInfo LogChange
+
+func (p TruncationInfo) describe(Reason) (Kind, Cost, string) {
+	return Truncation, Cost{Records: max(0, p.From-p.To), Bytes: p.Bytes}, ""
+}
+
+// LogStartInfo describes a move of the log start offset.
+type LogStartInfo LogChange
+
+func (p LogStartInfo) describe(Reason) (Kind, Cost, string) {
+	return LogStart, Cost{Records: p.To - p.From}, ""
+}
+
+// JoinInfo identifies a member that joined a group.
+type JoinInfo struct {
+	Member string `detail:"member"`
+}
+
+func (JoinInfo) describe(Reason) (Kind, Cost, string) { return MemberJoined, Cost{}, "member joined" }
+
+// LeaveInfo identifies a member that left a group or was removed.
+type LeaveInfo struct {
+	Member            string        `detail:"member"`
+	MaxPollIntervalMs int64         `detail:"maxPollIntervalMs"`
+	Stalled           time.Duration // longest time that the member may have held partitions without consuming
+}
+
+func (p LeaveInfo) describe(Reason) (Kind, Cost, string) {
+	return MemberLeft, Cost{StalledMs: p.Stalled.Milliseconds()}, "member left"
+}
+
+// RebalanceInfo describes a completed classic rebalance or, with GroupEpoch set, a new KIP-848 group epoch.
+type RebalanceInfo struct {
+	GroupEpoch int32  `detail:"groupEpoch,omit"`
+	Generation int32  `detail:"generation,omit"`
+	Members    *int   `detail:"members,omit"`
+	TookMs     *int64 `detail:"tookMs,omit"`
+	Eager      bool   // all members stopped consuming for TookMs
+}
+
+func (p RebalanceInfo) describe(Reason) (Kind, Cost, string) {
+	switch {
+	case p.Members == nil:
+		return Rebalance, Cost{}, "group epoch raised"
+	case *p.Members == 0:
+		return Rebalance, Cost{}, "group is empty"
+	case p.Eager:
+		return Rebalance, Cost{StalledMs: *p.TookMs}, "group rebalanced"
+	}
+	return Rebalance, Cost{}, "group rebalanced"
+}
+
+// OutOfRangeInfo describes a consumer's fetch outside [LogStart, LogEnd].
+type OutOfRangeInfo struct {
+	Offset   int64 `detail:"offset"`
+	LogStart int64 `detail:"logStart"`
+	LogEnd   int64 `detail:"logEnd"`
+}
+
+func (p OutOfRangeInfo) describe(Reason) (Kind, Cost, string) {
+	return OutOfRange, Cost{Records: max(0, p.LogStart-max(0, p.Offset))}, "fetch out of range"
+}
+
+// EpochlessCommitInfo holds an offset that was committed without a leader epoch.
+type EpochlessCommitInfo struct {
+	Offset int64 `detail:"offset"`
+}
+
+func (EpochlessCommitInfo) describe(Reason) (Kind, Cost, string) {
+	return EpochlessCommit, Cost{}, "offset committed without a leader epoch"
+}
+
+// CommitMovedBackInfo holds the previous and the new committed offset.
+type CommitMovedBackInfo struct {
+	From int64 `detail:"from"`
+	To   int64 `detail:"to"`
+}
+
+func (p CommitMovedBackInfo) describe(Reason) (Kind, Cost, string) {
+	return CommitMovedBack, Cost{Records: p.From - p.To}, "committed offset moved back"
+}
+
+// OffsetRemovedInfo holds a committed offset that expired or was deleted.
+type OffsetRemovedInfo struct {
+	Offset int64 `detail:"offset"`
+}
+
+func (OffsetRemovedInfo) describe(Reason) (Kind, Cost, string) {
+	return OffsetRemoved, Cost{}, "committed offset removed"
+}
+
+// ConfigInfo describes the change of one setting. Was and Value must be nil for a secret.
+type ConfigInfo struct {
+	Resource  string  `detail:"resource,omit"` // empty for a topic or group
+	Name      string  `detail:"name"`
+	Operation string  `detail:"operation"`
+	Was       *string `detail:"was,omit"`
+	Value     *string `detail:"value,omit"`
+}
+
+func (ConfigInfo) describe(Reason) (Kind, Cost, string) { return ConfigChange, Cost{}, "" }
+
+// AdminInfo holds the arguments of an administrative request.
+type AdminInfo struct {
+	Below    *int64  `detail:"below,omit"`    // RecordsDeleted
+	Replicas []int32 `detail:"replicas,omit"` // ReassignmentRequested
+}
+
+func (AdminInfo) describe(Reason) (Kind, Cost, string) { return Admin, Cost{}, "" }
+
+// BrokerInfo describes a change or a fault in the cluster's nodes.
+type BrokerInfo struct {
+	Broker        int32  `detail:"broker"`
+	BrokerEpoch   int64  `detail:"brokerEpoch,omit"`
+	Listener      string `detail:"listener,omit"` // ListenerUnreachable
+	Address       string `detail:"address,omit"`
+	FromDirectory string `detail:"fromDirectory,omit"` // VoterReplaced
+	ToDirectory   string `detail:"toDirectory,omit"`
+	Repair        string `detail:"repair,omit"` // the command that repairs TooFewReplicas
+}
+
+func (BrokerInfo) describe(Reason) (Kind, Cost, string) { return BrokerChange, Cost{}, "" }
+
+// DiskInfo describes a fault or a disk space change of a log directory, or a fault of one log.
+type DiskInfo struct {
+	Dir        string     `detail:"dir,omit"`
+	Space      *DiskSpace `detail:",omit"`
+	Log        *LogChange `detail:",omit"`
+	Suppressed int        `detail:"suppressed,omit"` // similar events that were not recorded
+}
+
+// DiskSpace is the state of the volume of a log directory.
+type DiskSpace struct {
+	Level          string        `detail:"level"`
+	Before         string        `detail:"before"`
+	UsableBytes    int64         `detail:"usableBytes"`
+	TotalBytes     int64         `detail:"totalBytes"`
+	SoftLimitBytes int64         `detail:"softLimitBytes"`
+	ReserveBytes   int64         `detail:"reserveBytes"`
+	BytesPerSecond int64         `detail:"bytesPerSecond,omit"`
+	FullIn         time.Duration `detail:"fullIn,omit"`
+	Growing        []string      `detail:"growing,omit"` // the fastest-growing topics
+}
+
+func (DiskInfo) describe(Reason) (Kind, Cost, string) { return Disk, Cost{}, "" }
+
+// details returns the tagged fields of a payload. The fields of nested structs are flattened.
+func details(payload reflect.Value) (attrs []slog.Attr) {
+	for field, value := range payload.Fields() {
+		tag, tagged := field.Tag.Lookup("detail")
+		key, omit := strings.CutSuffix(tag, ",omit")
+		if !tagged || omit && value.IsZero() {
+			continue
+		}
+		if value = reflect.Indirect(value); value.Kind() == reflect.Struct {
+			attrs = append(attrs, details(value)...)
+		} else {
+			attrs = append(attrs, slog.Any(key, value.Interface()))
+		}
+	}
+	return attrs
+}
+
+// Decode returns the top-level integer and string fields of a stored event's payload. A missing integer is -1.
+func Decode[P Payload](e *Event) (payload P) {
+	for field, value := range reflect.ValueOf(&payload).Elem().Fields() {
+		text := e.Details[strings.TrimSuffix(field.Tag.Get("detail"), ",omit")]
+		if value.Kind() == reflect.String {
+			value.SetString(text)
+		} else if value.CanInt() {
+			n, err := strconv.ParseInt(text, 10, 64)
+			if err != nil {
+				n = -1
+			}
+			value.SetInt(n)
+		}
+	}
+	return payload
+}

@@ -1,0 +1,167 @@
+package ledger
+
+import "log/slog"
+
+// Reason is a stable code for why an event happened. Tools branch on it and never on Event.Cause or Event.Message,
+// which are prose and can contain text chosen by clients. Codes may be added, never renamed.
+type Reason string
+
+// Reasons of Election, UncleanElection and ISRChange.
+const (
+	BrokerStarted     Reason = "broker-started"
+	PartitionCreated  Reason = "partition-created"
+	ReplicasChanged   Reason = "replicas-changed"
+	LeaderRestored    Reason = "leader-restored"
+	LeaderUnavailable Reason = "leader-unavailable"
+	PreferredElection Reason = "preferred-election"
+	NoReplicaInSync   Reason = "no-replica-in-sync"
+	ISRExpanded       Reason = "isr-expanded"
+	ISRShrunk         Reason = "isr-shrunk"
+	BelowMinISR       Reason = "below-min-isr"
+)
+
+// Reasons of Truncation, LogStart and OutOfRange.
+const (
+	LogDiverged   Reason = "log-diverged"
+	LogReset      Reason = "log-reset"
+	LogRecovered  Reason = "log-recovered"
+	LogStartMoved Reason = "log-start-moved"
+	BelowLogStart Reason = "below-log-start"
+	BeyondLogEnd  Reason = "beyond-log-end"
+	UnknownEpoch  Reason = "unknown-epoch"
+)
+
+// Reasons of MemberJoined, MemberLeft and Rebalance.
+const (
+	NewMember           Reason = "new-member"
+	MemberRejoined      Reason = "member-rejoined"
+	StaticMemberRestart Reason = "static-member-restart"
+	LeaveRequested      Reason = "leave-requested"
+	RemovedByAdmin      Reason = "removed-by-admin"
+	GroupFull           Reason = "group-full"
+	SessionTimeout      Reason = "session-timeout"
+	PollTimeout         Reason = "poll-timeout" // max.poll.interval.ms expired, at the client or the coordinator
+	MemberRemoved       Reason = "member-removed"
+	SubscriptionChanged Reason = "subscription-changed"
+	MetadataChanged     Reason = "metadata-changed"
+	CoordinatorDecision Reason = "coordinator-decision"
+)
+
+// Reasons of EpochlessCommit, CommitMovedBack and OffsetRemoved. TopicDeleted also removes offsets.
+const (
+	CommitWithoutEpoch Reason = "commit-without-epoch"
+	LowerCommit        Reason = "lower-commit"
+	OffsetExpired      Reason = "offset-expired"
+	OffsetDeleted      Reason = "offset-deleted"
+	GroupDeleted       Reason = "group-deleted"
+)
+
+// Reasons of Admin and ConfigChange.
+const (
+	TopicCreated             Reason = "topic-created"
+	TopicDeleted             Reason = "topic-deleted"
+	PartitionsAdded          Reason = "partitions-added"
+	RecordsDeleted           Reason = "records-deleted"
+	ElectionRequested        Reason = "election-requested"
+	UncleanElectionRequested Reason = "unclean-election-requested"
+	ReassignmentRequested    Reason = "reassignment-requested"
+	ReassignmentCancelled    Reason = "reassignment-cancelled"
+	SettingChanged           Reason = "setting-changed"
+)
+
+// Reasons of BrokerChange.
+const (
+	BrokerFenced        Reason = "broker-fenced"
+	BrokerUnfenced      Reason = "broker-unfenced"
+	BrokerShutDown      Reason = "broker-shut-down"
+	ListenerUnreachable Reason = "listener-unreachable"
+	TooFewReplicas      Reason = "too-few-replicas"
+	VoterReplaced       Reason = "voter-replaced"
+)
+
+// Reasons of Disk.
+const (
+	DirectoryOffline Reason = "directory-offline"
+	DiskFilling      Reason = "disk-filling"
+	DiskNearlyFull   Reason = "disk-nearly-full"
+	DiskFull         Reason = "disk-full"
+	DiskRecovered    Reason = "disk-recovered"
+	MetadataDiskFull Reason = "metadata-disk-full"
+	AppendRolledBack Reason = "append-rolled-back"
+	LogLost          Reason = "log-lost"
+	LogUncleanable   Reason = "log-uncleanable"
+)
+
+// descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
+// its own, and otherwise the default cause.
+var descriptions = map[Reason]string{
+	BrokerStarted:     "this broker started",
+	PartitionCreated:  "the partition was created",
+	ReplicasChanged:   "the replica assignment changed",
+	LeaderRestored:    "the partition had no leader",
+	PreferredElection: "the preferred replica was elected",
+	NoReplicaInSync:   "no in-sync replica is available",
+	ISRExpanded:       "ISR expanded",
+	ISRShrunk:         "ISR shrunk",
+	BelowMinISR:       "ISR has fewer than min.insync.replicas; writes with acks=all are rejected",
+
+	LogDiverged:   "log truncated",
+	LogReset:      "log truncated fully and restarted at a new offset",
+	LogRecovered:  "log recovered",
+	LogStartMoved: "log start offset moved",
+
+	NewMember:           "a member joined",
+	MemberRejoined:      "a member rejoined",
+	StaticMemberRestart: "a static member restarted",
+	LeaveRequested:      "the member requested to leave",
+	RemovedByAdmin:      "an administrator removed the member",
+	GroupFull:           "the group is full",
+	MemberRemoved:       "a member left",
+	SubscriptionChanged: "a member changed its subscription",
+	MetadataChanged:     "the subscribed topics or the assignor changed",
+	CoordinatorDecision: "the coordinator triggered it",
+
+	CommitWithoutEpoch: "the client sent no leader epoch",
+	LowerCommit:        "a lower offset was committed",
+	OffsetDeleted:      "a client deleted it (OffsetDelete)",
+	GroupDeleted:       "a client deleted the group (DeleteGroups)",
+
+	TopicCreated:             "topic created",
+	TopicDeleted:             "topic deleted",
+	PartitionsAdded:          "partitions added",
+	RecordsDeleted:           "records deleted",
+	ElectionRequested:        "election requested",
+	UncleanElectionRequested: "unclean election requested",
+	ReassignmentRequested:    "reassignment requested",
+	ReassignmentCancelled:    "reassignment cancelled",
+	SettingChanged:           "setting changed",
+
+	BrokerFenced:        "broker fenced",
+	BrokerUnfenced:      "broker unfenced",
+	BrokerShutDown:      "broker shut down",
+	ListenerUnreachable: "advertised address cannot be reached from this node; check advertised.listeners",
+	TooFewReplicas:      "internal topic has too few replicas for this cluster",
+	VoterReplaced:       "replaced a voter that lost its metadata directory",
+
+	DirectoryOffline: "log directory is offline",
+	DiskFilling:      "log directory is filling up; writes will be rejected at this rate",
+	DiskNearlyFull:   "log directory is nearly full; running retention and throttling producers",
+	DiskFull:         "log directory is full; rejecting writes while reads, deletes and commits continue",
+	DiskRecovered:    "log directory has free disk space again",
+	MetadataDiskFull: "disk is full; the metadata log is waiting for disk space",
+	AppendRolledBack: "failed append rolled back",
+	LogLost:          "log lost",
+	LogUncleanable:   "log not cleanable",
+}
+
+// levels has the log level of each reason above info.
+var levels = map[Reason]slog.Level{
+	NoReplicaInSync: slog.LevelWarn, BelowMinISR: slog.LevelWarn, LogRecovered: slog.LevelWarn,
+	ListenerUnreachable: slog.LevelWarn, TooFewReplicas: slog.LevelWarn, VoterReplaced: slog.LevelWarn,
+	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
+	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
+	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError,
+}
+
+// Description returns the reason in words, or "" if each event supplies its own cause.
+func (r Reason) Description() string { return descriptions[r] }

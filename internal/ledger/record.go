@@ -1,0 +1,104 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"reflect"
+	"time"
+)
+
+// Entry is an event before it is recorded. It is a plain value, so a state machine can return it as an effect.
+type Entry struct {
+	Topic     string
+	Partition *int32 // nil if the event concerns no single partition
+	Group     string
+
+	Reason Reason
+	Cause  string // the reason in words, with specifics; optional if the reason has a description
+	Actor  string // a Client or "controller"; empty for this node
+	Info   Payload
+
+	// Quiet lowers the log line to debug level, for callers that limit their own log volume.
+	Quiet bool
+}
+
+// Record stores and counts an event in the ledger of logger, whatever the log level, and writes its log line. With a
+// logger that does not come from Ledger.Logger, it only writes the line.
+func Record(logger *slog.Logger, entry Entry) {
+	e, attrs := entry.event()
+	// Coalesced warnings keep their level, because the log line is then the only record of a loss.
+	if h, ok := logger.Handler().(handler); ok && h.ledger.record(e) && !e.Warning {
+		entry.Quiet = true
+	}
+	entry.log(logger, e, attrs)
+}
+
+// Log writes the log line of an event that another node records.
+func Log(logger *slog.Logger, entry Entry) {
+	e, attrs := entry.event()
+	entry.log(logger, e, attrs)
+}
+
+// event returns the stored form of the entry, and its details in field order.
+func (entry Entry) event() (Event, []slog.Attr) {
+	e := Event{
+		Time: time.Now().UTC(), Reason: entry.Reason, Warning: levels[entry.Reason] >= slog.LevelWarn,
+		Topic: clip(entry.Topic), Partition: -1, Group: clip(entry.Group),
+		Cause: clip(entry.Cause), Actor: clip(entry.Actor), Details: map[string]string{},
+	}
+	if entry.Partition != nil {
+		e.Partition = *entry.Partition
+	}
+	if e.Kind, e.Cost, e.Message = entry.Info.describe(entry.Reason); e.Message == "" {
+		e.Message = entry.Reason.Description()
+	} else if e.Cause == "" {
+		e.Cause = entry.Reason.Description()
+	}
+	attrs := details(reflect.ValueOf(entry.Info))
+	for _, a := range attrs {
+		e.Details[a.Key] = clip(a.Value.String())
+	}
+	return e, attrs
+}
+
+func (entry Entry) log(logger *slog.Logger, e Event, details []slog.Attr) {
+	level := levels[entry.Reason]
+	if entry.Quiet {
+		level = slog.LevelDebug
+	}
+	var attrs []slog.Attr
+	add := func(key, value string) {
+		if value != "" {
+			attrs = append(attrs, slog.String(key, value))
+		}
+	}
+	add("group", e.Group)
+	add("topic", e.Topic)
+	if entry.Partition != nil {
+		attrs = append(attrs, slog.Any("partition", e.Partition))
+	}
+	attrs = append(attrs, details...)
+	add("cause", cmp.Or(entry.Cause, e.Cause))
+	add("actor", e.Actor)
+	add("cost", e.Cost.String())
+	add("reason", string(e.Reason))
+	logger.LogAttrs(context.Background(), level, e.Message, attrs...)
+}
+
+// Logger returns a logger that writes to next and carries l for Record. A package that emits events therefore needs
+// no dependency besides its logger. Ordinary log calls pass through unchanged.
+func (l *Ledger) Logger(next *slog.Logger) *slog.Logger { return slog.New(handler{next.Handler(), l}) }
+
+type handler struct {
+	slog.Handler
+	ledger *Ledger
+}
+
+func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return handler{h.Handler.WithAttrs(attrs), h.ledger}
+}
+
+func (h handler) WithGroup(name string) slog.Handler {
+	return handler{h.Handler.WithGroup(name), h.ledger}
+}
