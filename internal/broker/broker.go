@@ -55,6 +55,8 @@ type Options struct {
 	// published last to this one; nil when that is not known: everything is new at
 	// the first publication and after a snapshot.
 	Publish func(image *metadata.Image, delta *metadata.Delta) error
+	// FullDirectories returns the log directories that are down to the disk reserve. It is called for each heartbeat.
+	FullDirectories func() [][16]byte
 	// OnStanding hears what is wrong between this broker and its controller: that it is
 	// fenced, or that its heartbeats are refused (a broker that was unregistered stays so
 	// until it is started again); "" when all is well again. It must not block.

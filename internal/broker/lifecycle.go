@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // State is where a broker is in its life, with Kafka's numbers.
@@ -222,6 +223,11 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if cordoned := l.cordoned.Load(); cordoned != nil {
 		req.CordonedLogDirs = append([][16]byte{}, *cordoned...) // null would say nothing of them
 	}
+	var full [][16]byte
+	if l.opts.FullDirectories != nil {
+		full = l.opts.FullDirectories()
+	}
+	wire.SetFullDirectories(req, full)
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -253,6 +259,9 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	if answer.IsFenced && l.State() == StateRunning {
 		l.stands("is fenced: the controller had not heard of this broker in time")
+	} else if len(full) > 0 && l.image().Brokers().Len() > 1 {
+		// A single broker stays ready: clients have nowhere else to read or to delete data.
+		l.stands("has a log directory that is down to log.dir.reserve.bytes; free disk space")
 	} else {
 		l.stands("")
 	}

@@ -235,7 +235,7 @@ func (d *dumper) segment(path string) error {
 		if !d.records {
 			return nil
 		}
-		for r, err := range b.Records(record.Limits{}) {
+		for r, err := range b.Records(record.Limits{MaxDecompressed: maxDumpedBatch}) {
 			if err != nil {
 				return d.broken(path, "position %d: %v", position, err)
 			}
@@ -326,3 +326,6 @@ func quoted(data []byte) string {
 	}
 	return "null"
 }
+
+// maxDumpedBatch bounds the decompressed bytes of a batch whose records are printed.
+const maxDumpedBatch = 128 << 20

@@ -164,7 +164,7 @@ func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTo
 			if err != nil {
 				break // an answer may end in the middle of a batch
 			}
-			for rec, err := range b.Records(record.Limits{}) {
+			for rec, err := range b.Records(record.InternalLimits) {
 				// Brokers write UTC. Some other zones can be parsed and not printed again.
 				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil && e.Time.Location() == time.UTC {
 					events = append(events, e)

@@ -384,7 +384,7 @@ func (n *node) startBroker() error {
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
 		ShutdownTimeout:      30 * time.Second,
 		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
-		Publish:              n.publish, OnStanding: n.standing, Logger: n.logger,
+		Publish:              n.publish, OnStanding: n.standing, FullDirectories: n.fullDirectories, Logger: n.logger,
 	})
 	n.startTransactions()
 	n.image.Store(new(n.broker.Image))
@@ -444,6 +444,13 @@ func (n *node) followOptions() broker.FollowOptions {
 		SocketTimeout: n.config.Duration("replica.socket.timeout.ms"),
 		ReceiveBuffer: n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
 	}
+}
+
+func (n *node) fullDirectories() (ids [][16]byte) {
+	for _, path := range n.dirs.Full() {
+		ids = append(ids, n.plan.IDs[path])
+	}
+	return ids
 }
 
 // standing shows in /readyz how the broker stands with its controller.

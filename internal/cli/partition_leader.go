@@ -49,9 +49,9 @@ func (at topicIDPartition) timeOf(ctx context.Context, client *kgo.Client, offse
 		if err != nil {
 			return nil
 		}
-		for r, err := range b.Records(record.Limits{}) {
-			if err == nil && b.OffsetOf(r) >= offset && b.TimestampOf(r) >= 0 {
-				return moment(b.TimestampOf(r))
+		for r, err := range b.Stamps(record.Limits{}) {
+			if err == nil && r.Offset >= offset && r.Timestamp >= 0 {
+				return moment(r.Timestamp)
 			}
 		}
 	}

@@ -265,7 +265,7 @@ func (t *takeover) newest(name, dir string, wanted func(key []byte) bool) (map[s
 		if b.IsControl() {
 			return nil
 		}
-		for r, err := range b.Records(record.Limits{}) {
+		for r, err := range b.Records(record.InternalLimits) {
 			if err != nil {
 				return fmt.Errorf("%s: batch at offset %d: %w", dir, b.BaseOffset(), err)
 			}

@@ -58,7 +58,7 @@ var topicDefs = []Def{
 	{Name: "max.compaction.lag.ms", Type: Long, Default: new(maxLong), Check: atLeast(1), Alternates: synonym("log.cleaner.max.compaction.lag.ms"),
 		Doc: "Longest time a record of a compacted topic stays out of reach of the cleaner."},
 	{Name: "max.decompressed.message.bytes", Type: Int, Default: new("2147483639"), Check: atLeast(1), Alternates: synonym("max.decompressed.message.bytes"),
-		Doc: "Largest record batch accepted, before compression."},
+		Doc: "Largest decompressed record accepted in a compressed batch. Stored records are not affected."},
 	{Name: "max.message.bytes", Type: Int, Default: new("1048588"), Check: atLeast(0), Alternates: synonym("message.max.bytes"),
 		Doc: "Largest record batch accepted, after compression."},
 	{Name: "message.timestamp.after.max.ms", Type: Long, Default: new("3600000"), Check: atLeast(0), Alternates: synonym("log.message.timestamp.after.max.ms"),

@@ -77,6 +77,9 @@ func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r 
 	b := o.change(topic, p, nobody, nobody)
 	b.isr = make([]int32, 0, len(isr))
 	for _, m := range isr {
+		if !slices.Contains(p.ISR, m.BrokerID) && o.canSpare(topic, p, m.BrokerID) {
+			return nil, faultf(ErrIneligibleReplica, "the log directory on broker %d is full", m.BrokerID)
+		}
 		b.isr = append(b.isr, m.BrokerID)
 	}
 	if req.Version >= 1 {

@@ -28,6 +28,8 @@ type contact struct {
 	lost time.Time
 	// refused says that its listener refused a connection since then.
 	refused bool
+	// fullDirs are the log directories that the last heartbeat reported as full.
+	fullDirs []metadata.UUID
 }
 
 func (c *Controller) contact(id int32) *contact {
@@ -246,6 +248,7 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	o.nextState(b, k, req, &reply)
 	o.directoriesFailed(req)
 	o.directoriesCordoned(req)
+	o.relieveFullReplicas(b.ID)
 	if b.InControlledShutdown || req.WantShutdown {
 		if len(o.recs) > before {
 			k.shutdownOffset = at.Next + int64(len(o.recs))

@@ -139,7 +139,7 @@ const recordsPerRun = 1000
 func (o *op) preferLeaders() (more bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
-		if more || p.Leader == p.Replicas[0] || !slices.Contains(p.ISR, p.Replicas[0]) {
+		if more || p.Leader == p.Replicas[0] || !slices.Contains(p.ISR, p.Replicas[0]) || o.isFull(p, p.Replicas[0]) {
 			return
 		}
 		b := o.change(topic, p, nobody, nobody)

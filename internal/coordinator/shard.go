@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	queueLength = 1024    // events that may wait for one shard; more wait with their senders
-	loadLimit   = 1 << 31 // bytes that one compressed batch may decode to while loading
+	queueLength = 1024 // events that may wait for one shard; more wait with their senders
+
 )
 
 // runner owns one shard and the goroutine that drives it.
@@ -254,7 +254,7 @@ func (r *runner[S, R]) replayBatch(b record.Batch, seen func(R)) (records int, e
 	if b.IsTransactional() {
 		producer = b.ProducerID()
 	}
-	it := record.NewRecordIterator(b, record.Limits{MaxDecompressed: loadLimit})
+	it := record.NewRecordIterator(b, record.InternalLimits)
 	defer it.Close()
 	for it.Next() {
 		rec := it.Record()

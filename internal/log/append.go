@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
@@ -153,7 +154,7 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 func validateOptions(c *Config, o *AppendOptions) record.ValidateOptions {
 	v := record.ValidateOptions{
 		ProduceVersion: o.RequestVersion, BeforeMaxMs: c.TimestampBeforeMaxMs, AfterMaxMs: c.TimestampAfterMaxMs,
-		MaxMessageBytes: int(c.MaxMessageBytes), Compact: c.Cleanup.Compacts(), MaxDecompressed: c.MaxDecompressedBytes,
+		MaxMessageBytes: int(c.MaxMessageBytes), Compact: c.Cleanup.Compacts(), MaxRecordBytes: int(c.MaxDecompressedBytes),
 	}
 	if o.Origin != OriginClient {
 		v.Origin = record.FromCoordinator
@@ -193,6 +194,9 @@ func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*batch
 		return nil, nil
 	}
 	if !b.IsControl() {
+		if o.Origin == OriginClient && !l.admitsProducer(b.ProducerID()) {
+			return nil, ErrTooManyProducers
+		}
 		return l.producers.check(b, o, l.guards[b.ProducerID()], c.TxnVerificationStrict)
 	}
 	m, ok, err := record.ParseEndTxnMarker(b)
@@ -219,12 +223,22 @@ func (l *Log) AppendAsFollowerDeferred(records []byte, maxEpoch int32) (AppendIn
 }
 
 func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (AppendInfo, error) {
+	clientBytes := 0
 	for b, err := range record.Batches(records) {
 		if err == nil {
 			err = b.VerifyCRC()
 		}
 		if err != nil {
 			return AppendInfo{}, err
+		}
+		if !b.IsControl() {
+			clientBytes += len(b)
+		}
+	}
+	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
+	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic && l.o.Topic != kafka.TransactionTopic {
+		if _, err := l.o.room.admit(clientBytes, l.o.Now); err != nil {
+			return AppendInfo{}, l.refused("append", err)
 		}
 	}
 	l.mu.Lock()
@@ -548,7 +562,9 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 		}
 		l.unguard(b)
 	}
-	l.limitProducers(len(l.producers.byID) - known)
+	if len(l.producers.byID) > known && l.overProducerLimit() {
+		l.evictIdleProducers()
+	}
 	if mutantLazyLargest {
 		keepLargest(seg, &st)
 	}

@@ -84,7 +84,7 @@ func (c *cleaning) run() (CleanResult, error) {
 	}
 	c.result.From, c.result.To, c.result.Keys = c.dirt.FirstDirty, end, keys.size
 	c.filter = filter{keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(), retentionMs: conf.DeleteRetentionMs,
-		uncleanable: c.dirt.Uncleanable, limits: record.Limits{MaxDecompressed: conf.MaxDecompressedBytes}}
+		uncleanable: c.dirt.Uncleanable}
 	for group := range c.groups(end, conf) {
 		if err := c.cleanGroup(group); err != nil {
 			l.dropCleaned()
@@ -129,7 +129,6 @@ func (c *cleaning) checked(bytes int) error {
 // index fills keys from what is dirty. end is the offset up to which that was possible.
 func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 	txns := transactionsOf(c.view, c.dirt.FirstDirty)
-	limits := record.Limits{MaxDecompressed: c.l.config.Load().MaxDecompressedBytes}
 	segs := c.view.list.segs
 	for i := c.view.list.find(c.dirt.FirstDirty); i < len(segs) && segs[i].base < c.dirt.Uncleanable; i++ {
 		pos := int64(0)
@@ -148,7 +147,7 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 					return err
 				}
 			} else if !txns.data(b) {
-				full, err := indexBatch(keys, b, c.dirt.FirstDirty, limits)
+				full, err := indexBatch(keys, b, c.dirt.FirstDirty)
 				if err != nil {
 					return err
 				}
@@ -173,16 +172,16 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 }
 
 // indexBatch notes the keys of b from offset from on.
-func indexBatch(keys *offsetMap, b record.Batch, from int64, limits record.Limits) (full bool, err error) {
-	it := record.NewRecordIterator(b, limits)
-	defer it.Close()
-	for it.Next() {
-		r := it.Record()
-		if offset := b.OffsetOf(r); r.Key != nil && offset >= from && !keys.put(r.Key, offset) {
+func indexBatch(keys *offsetMap, b record.Batch, from int64) (full bool, err error) {
+	for r, err := range b.Keys() {
+		if err != nil {
+			return false, err
+		}
+		if r.Key != nil && r.Offset >= from && !keys.put(r.Key, r.Offset) {
 			return true, nil
 		}
 	}
-	return false, it.Err()
+	return false, nil
 }
 
 // errMapFull ends the scan that fills the map.

@@ -111,7 +111,6 @@ type filter struct {
 	nowMs       int64
 	retentionMs int64 // delete.retention.ms
 	uncleanable int64 // where the part that is cleaned ends
-	limits      record.Limits
 
 	keep  []bool // per record of a batch; reused
 	built []byte // where batches are rebuilt; reused
@@ -195,19 +194,18 @@ func (f *filter) decide(b record.Batch) (kept int, tombstones bool, err error) {
 	horizon, set := b.DeleteHorizon()
 	expired := set && f.nowMs >= horizon
 	f.keep = f.keep[:0]
-	it := record.NewRecordIterator(b, f.limits)
-	defer it.Close()
-	for it.Next() {
-		r := it.Record()
-		offset := b.OffsetOf(r)
-		keep := offset > f.keys.latest || r.Key != nil && !f.keys.newer(r.Key, offset) && (r.Value != nil || !expired)
+	for r, err := range b.Keys() {
+		if err != nil {
+			return 0, false, err
+		}
+		keep := r.Offset > f.keys.latest || r.Key != nil && !f.keys.newer(r.Key, r.Offset) && (!r.Tombstone || !expired)
 		f.keep = append(f.keep, keep)
 		if keep {
 			kept++
-			tombstones = tombstones || r.Value == nil
+			tombstones = tombstones || r.Tombstone
 		}
 	}
-	return kept, tombstones, it.Err()
+	return kept, tombstones, nil
 }
 
 // rebuild is b with the records that keep names (nil: all), at the same offsets. It is valid until the next one.
@@ -221,18 +219,7 @@ func (f *filter) rebuild(b record.Batch, keep []bool, horizon *int64) (record.Ba
 		o.Producer = &record.Producer{ID: b.ProducerID(), Epoch: b.ProducerEpoch(), BaseSequence: b.BaseSequence()}
 	}
 	builder := record.NewBuilder(o)
-	it := record.NewRecordIterator(b, f.limits)
-	defer it.Close()
-	for i := 0; it.Next(); i++ {
-		if keep != nil && !keep[i] {
-			continue
-		}
-		r := it.Record()
-		if err := builder.AppendAt(r.OffsetDelta, b.TimestampOf(r), r.Key, r.Value, r.Headers); err != nil {
-			return nil, err
-		}
-	}
-	if err := it.Err(); err != nil {
+	if err := builder.AppendFrom(b, keep); err != nil {
 		return nil, err
 	}
 	builder.SetLastOffsetDelta(b.LastOffsetDelta())

@@ -91,7 +91,8 @@ type Log struct {
 	sealedSize int64        // bytes in the others
 	activeMeta activeMeta
 
-	rollbackLines quota.LogLimiter
+	producersEvicted time.Time // of the last scan by evictIdleProducers
+	rollbackLines    quota.LogLimiter
 
 	logStart, leo, hw int64
 	hwPeak            int64 // no checkpoint has a higher high watermark, once positions are saved

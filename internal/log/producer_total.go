@@ -1,8 +1,9 @@
 package log
 
 import (
-	"slices"
+	"errors"
 	"sync/atomic"
+	"time"
 )
 
 // ProducerTotal counts the producers that the logs of a node remember, all together. A client can make up as many
@@ -19,48 +20,47 @@ func (l *Log) countProducers(n int) {
 	}
 }
 
-// limitProducers makes room for the producers that an append has added, when the node remembers too many
-// (producer.id.max.count). The log that got them forgets as many of its own, or more at a time when it has many: those
-// that were silent for longest, and none with an open transaction. A batch that such a producer sends again is not
-// recognised as a duplicate any more; what it sends next is taken as from a new one. mu is held.
-func (l *Log) limitProducers(added int) {
-	most := l.config.Load().MaxProducers
-	if added <= 0 || l.o.Producers == nil || l.o.Producers.Count()+int64(added) <= most {
-		return
+// ErrTooManyProducers rejects the first batch of a producer while its partition is over its share of
+// producer.id.max.count. Nothing is written and the producer may retry.
+var ErrTooManyProducers = errors.New("too many active producer ids in this partition; " +
+	"reuse producers or raise producer.id.max.count")
+
+const (
+	// producerIdleTime is how long a producer counts as active after its last batch. It is well above the delivery
+	// timeouts of common clients (2 and 5 minutes), after which they no longer retry.
+	producerIdleTime = 15 * time.Minute
+	// guaranteedProducers is the number of producers that a partition always admits.
+	guaranteedProducers = 32
+)
+
+// overProducerLimit reports whether the node is at producer.id.max.count and this log has a large share of it. Logs
+// with less than 1% share a further 25%, so that a flood in one topic does not lock producers out of others. The caller
+// holds mu.
+func (l *Log) overProducerLimit() bool {
+	own, limit := int64(len(l.producers.byID)), l.config.Load().MaxProducers
+	if l.o.Producers == nil || own < guaranteedProducers {
+		return false
 	}
-	l.producers.forgetSilent(max(added, len(l.producers.byID)/16), added)
+	excess := l.o.Producers.Count() - limit
+	return excess >= 0 && (own >= limit/100 || excess >= limit/4)
 }
 
-// forgetSilent forgets up to n producers, so that at least keep are left.
-func (p *producers) forgetSilent(n, keep int) {
-	var seen []int64
-	for _, st := range p.byID {
-		if st.txnFirstOffset < 0 {
-			seen = append(seen, st.lastSeen)
-		}
+// admitsProducer reports whether a leader may append a batch of a producer. The state of an active producer is never
+// evicted for a new one, because its next retry would be stored twice. The caller holds mu.
+func (l *Log) admitsProducer(id int64) bool {
+	if l.producers.byID[id] != nil || !l.overProducerLimit() {
+		return true
 	}
-	n = min(n, len(p.byID)-keep, len(seen))
-	if n <= 0 {
-		return
-	}
-	slices.Sort(seen)
-	last := seen[n-1]
-	atLast := n // how many of those seen last at that very time may go
-	for _, at := range seen[:n] {
-		if at < last {
-			atLast--
-		}
-	}
-	for id, st := range p.byID {
-		switch {
-		case st.txnFirstOffset >= 0 || st.lastSeen > last:
-			continue
-		case st.lastSeen == last:
-			if atLast == 0 {
-				continue
-			}
-			atLast--
-		}
-		delete(p.byID, id)
+	l.evictIdleProducers()
+	return !l.overProducerLimit()
+}
+
+// evictIdleProducers removes the producers that are no longer active. It scans at most once every ten seconds. The
+// caller holds mu.
+func (l *Log) evictIdleProducers() {
+	if now := l.now(); now.Sub(l.producersEvicted).Abs() >= 10*time.Second {
+		l.producersEvicted = now
+		l.producers.expire(now.UnixMilli(), producerIdleTime.Milliseconds())
+		l.countProducers(len(l.producers.byID))
 	}
 }

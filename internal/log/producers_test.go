@@ -290,9 +290,7 @@ func TestOldRecordsDoNotExpireTheirProducer(t *testing.T) {
 	}
 }
 
-// A node that remembers too many producers forgets, in the partition that gets new ones, those that were silent for
-// longest: none with an open transaction, and none of another partition.
-func TestProducersBeyondTheMostAreForgotten(t *testing.T) {
+func TestProducerFloodNeverEvictsAnActiveProducer(t *testing.T) {
 	t.Parallel()
 	var total ProducerTotal
 	x, y := newTester(t, Config{MaxProducers: 40}), newTester(t, Config{MaxProducers: 40})
@@ -305,30 +303,28 @@ func TestProducersBeyondTheMostAreForgotten(t *testing.T) {
 		}
 		one.log = l
 	}
-	for id := range int64(20) {
-		y.append(idempotent(id, 0, 0, 1, false))
-	}
-	x.append(idempotent(1000, 0, 0, 1, true)) // its transaction stays open
+	y.append(idempotent(1, 0, 0, 1, false))
+	x.append(idempotent(1, 0, 0, 1, false))
+	x.append(idempotent(2, 0, 0, 1, true)) // its transaction stays open
 	for id := range int64(100) {
-		x.now = x.now.Add(time.Millisecond)
-		x.append(idempotent(2000+id, 0, 0, 1, false))
+		x.now = x.now.Add(time.Second)
+		if _, err := x.try(idempotent(2000+id, 0, 0, 1, false), 0, AppendOptions{}); errors.Is(err, ErrTooManyProducers) != (id >= 37) {
+			t.Fatalf("producer %d of the flood: %v", id, err)
+		}
 	}
-	if n := total.Count(); n > 40 || n < 30 {
-		t.Errorf("%d producers are remembered", n)
+	for id := range int64(19) { // the other partition still admits producers
+		y.now = y.now.Add(time.Second)
+		y.append(idempotent(100+id, 0, 0, 1, false))
 	}
-	if n := y.log.ProducerCount(); n != 20 {
-		t.Errorf("the other partition remembers %d", n)
+	for _, one := range []*tester{x, y} {
+		if !one.append(idempotent(1, 0, 0, 1, false)).Duplicate {
+			t.Error("a retry was stored twice")
+		}
 	}
-	left := x.log.ProducerStates()
-	if left[0].ProducerID != 1000 || left[len(left)-1].ProducerID != 2099 || left[1].ProducerID < 2080 {
-		t.Errorf("%+v", left)
-	}
-	if info := x.append(idempotent(2099, 0, 0, 1, false)); !info.Duplicate {
-		t.Error("the newest was forgotten")
-	}
-	// One that was forgotten goes on as it would after its records were deleted.
-	if _, err := x.try(idempotent(2000, 0, 1, 1, false), 0, AppendOptions{}); err != nil {
-		t.Error(err)
+	x.now = x.now.Add(producerIdleTime)
+	x.append(idempotent(3, 0, 0, 1, false))
+	if left := x.log.ProducerStates(); len(left) != 2 || left[0].ProducerID != 2 {
+		t.Errorf("after the idle time: %+v, want the open transaction and the new producer", left)
 	}
 	x.close()
 	if n := total.Count(); n != 20 {

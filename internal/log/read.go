@@ -242,11 +242,11 @@ func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, 
 	if err != nil {
 		return Found{}, false, v.readFailed(err)
 	}
-	for r, err := range b.Records(record.Limits{MaxDecompressed: v.log.config.Load().MaxDecompressedBytes}) {
+	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
 			return Found{}, false, &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
 		}
-		if t, o := b.TimestampOf(r), b.OffsetOf(r); t >= ts && o >= v.LogStartOffset {
+		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LogStartOffset {
 			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil
 		}
 	}
@@ -333,12 +333,12 @@ func (v *View) largestRecord(seg *segment, pos int64, size int, offset int64) (i
 		return 0, v.readFailed(err)
 	}
 	largest := record.NoTimestamp
-	for r, err := range b.Records(record.Limits{MaxDecompressed: v.log.config.Load().MaxDecompressedBytes}) {
+	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
 			return 0, &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
 		}
-		if b.OffsetOf(r) >= offset {
-			largest = max(largest, b.TimestampOf(r))
+		if r.Offset >= offset {
+			largest = max(largest, r.Timestamp)
 		}
 	}
 	return largest, nil

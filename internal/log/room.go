@@ -171,6 +171,16 @@ func (d *Dirs) Room() []DirRoom {
 	return out
 }
 
+// Full returns the online directories that were down to the reserve at the last WatchRoom. It does no IO.
+func (d *Dirs) Full() (paths []string) {
+	for _, ld := range d.dirs {
+		if ld.full.Load() && ld.failure() == nil {
+			paths = append(paths, ld.path)
+		}
+	}
+	return paths
+}
+
 // fillingLine is the least time between two lines about a directory that stays at a level.
 const fillingLine = time.Hour
 

@@ -197,16 +197,16 @@ func (v *verifier) batch(name string, b record.Batch) {
 		}
 	}
 	last := int64(-1)
-	for r, err := range b.Records(record.Limits{}) {
+	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
 			v.found(name, b.BaseOffset(), "%v", err)
 			break
 		}
-		if o := b.OffsetOf(r); o <= last || o < b.BaseOffset() || o > b.LastOffset() {
+		if o := r.Offset; o <= last || o < b.BaseOffset() || o > b.LastOffset() {
 			v.found(name, o, "record out of order in the batch %d-%d", b.BaseOffset(), b.LastOffset())
 			break
 		}
-		last = b.OffsetOf(r)
+		last = r.Offset
 	}
 	if v.batches == 0 {
 		v.firstSeen = max(b.BaseOffset(), v.logStart)

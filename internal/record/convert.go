@@ -72,12 +72,8 @@ func (w *walker) copyInto(to io.Writer, b Batch, h *header) error {
 			shift = head.timestampDelta
 			h.baseTimestamp = b.BaseTimestamp() + shift
 		}
-		r := Record{TimestampDelta: head.timestampDelta - shift, OffsetDelta: head.offsetDelta}
-		length := 1 + sizeVarlong(r.TimestampDelta) + sizeVarint(r.OffsetDelta) + head.left
-		fixed = appendVarint(fixed[:0], int32(length))
-		fixed = append(fixed, 0)
-		fixed = appendVarlong(fixed, r.TimestampDelta)
-		fixed = appendVarint(fixed, r.OffsetDelta)
+		head.timestampDelta -= shift
+		fixed = head.append(fixed[:0])
 		if _, err := to.Write(fixed); err != nil {
 			return err
 		}

@@ -40,6 +40,10 @@ type Limits struct {
 	MaxDecompressed int64
 }
 
+// InternalLimits bounds the batches of internal topics. Their records are read whole, and a client with write access
+// to such a topic could otherwise make a node allocate 2 GiB on every start.
+var InternalLimits = Limits{MaxDecompressed: 32 << 20}
+
 // RecordIterator walks the records of a batch, decompressing as it goes. It checks the structure of every
 // record, and at the end that the batch held exactly its count; what it has returned until it finds a fault
 // is right. It does not check the CRC, nor the order of offsets.

@@ -175,6 +175,7 @@ func (s *source) malformed(index int32, reason string) error {
 type recordHead struct {
 	timestampDelta int64
 	offsetDelta    int32
+	size           int // bytes of the whole body
 	left           int // bytes of the body that follow the fixed part
 }
 
@@ -235,7 +236,7 @@ func (s *source) head(h *recordHead) string {
 	}
 	at += n
 	s.r += at
-	h.timestampDelta, h.offsetDelta, h.left = ts, offset, length-at
+	h.timestampDelta, h.offsetDelta, h.size, h.left = ts, offset, length, length-at
 	return ""
 }
 
@@ -251,7 +252,7 @@ func (s *source) quick(h *recordHead) (nullKey, ok bool) {
 		return false, false
 	}
 	end := at + int(length)
-	b = b[:end]
+	b, h.size = b[:end], int(length)
 	at++ // attributes, which mean nothing
 	n := 0
 	if t, tiny := tinyVarint(b[at:]); tiny > 0 {
@@ -344,7 +345,14 @@ func (s *source) skipBody(left int) (nullKey bool, reason string) {
 	if !ok {
 		return false, reasonKey
 	}
-	if _, ok := s.skipField(&left); !ok {
+	_, reason = s.skipValueAndHeaders(left)
+	return nullKey, reason
+}
+
+// skipValueAndHeaders skips and validates the rest of a record after its key.
+func (s *source) skipValueAndHeaders(left int) (nullValue bool, reason string) {
+	nullValue, ok := s.skipField(&left)
+	if !ok {
 		return false, reasonValue
 	}
 	headers, ok := s.varintWithin(&left)
@@ -365,5 +373,5 @@ func (s *source) skipBody(left int) (nullKey bool, reason string) {
 	if left != 0 {
 		return false, reasonBody
 	}
-	return nullKey, ""
+	return nullValue, ""
 }

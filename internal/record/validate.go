@@ -1,6 +1,10 @@
 package record
 
-import "sync"
+import (
+	"fmt"
+	"math"
+	"sync"
+)
 
 // MaxRecordErrors is how many refused records of one batch are listed; a compressed batch may hold many
 // millions.
@@ -31,6 +35,9 @@ type ValidateOptions struct {
 	MaxMessageBytes int           // max.message.bytes; negative: no limit
 	Compact         bool          // cleanup.policy has compact: every record needs a key
 	MaxDecompressed int64         // bytes of records out of a compressed batch; 0 means 2^31-1
+
+	// MaxRecordBytes is max.decompressed.message.bytes: the largest record in a compressed batch. 0 means no limit.
+	MaxRecordBytes int
 
 	// Convert says that compression.type is not "producer"; Codec and Level are then what it names.
 	Convert bool
@@ -167,16 +174,24 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 	}
 	src := &w.src
 	var head recordHead
+	maxRecord := math.MaxInt
+	if opts.MaxRecordBytes > 0 && b.Codec() != None {
+		maxRecord = opts.MaxRecordBytes
+	}
 	for i := int32(0); i < info.Count; i++ {
 		nullKey, ok := src.quick(&head)
 		if !ok {
 			reason := src.head(&head)
-			if reason == "" {
+			if reason == "" && head.size <= maxRecord {
 				nullKey, reason = src.skipBody(head.left)
 			}
 			if reason != "" {
 				return info, src.malformed(i, reason)
 			}
+		}
+		if head.size > maxRecord {
+			reason := fmt.Sprintf("record of %d bytes exceeds max.decompressed.message.bytes=%d", head.size, maxRecord)
+			return info, src.malformed(i, reason)
 		}
 		if head.offsetDelta != i && !mutantDeltasUnchecked {
 			return info, src.malformed(i, "offset deltas do not count from 0")

@@ -68,7 +68,7 @@ func isrCause(img *metadata.Image, was, is *Role) string {
 		case known && absence(img, p, id) != "":
 			causes = append(causes, absence(img, p, id))
 		default:
-			causes = append(causes, fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms", id))
+			causes = append(causes, fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id))
 		}
 	}
 	for _, id := range is.ISR {

@@ -468,6 +468,7 @@ func TestE028_rack_aware_reads(t *testing.T) {
 func TestCreatingPartitionsLogsOneLineAndNoLeaderChange(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
+	n.register(2)
 	n.create("t", 50)
 	if got := strings.Count(n.logs.String(), "msg=\"leader change\""); got != 0 {
 		t.Errorf("%d lines in full", got)
@@ -479,7 +480,7 @@ func TestCreatingPartitionsLogsOneLineAndNoLeaderChange(t *testing.T) {
 		t.Errorf("%d counted", got)
 	}
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")})
-	if got := strings.Count(n.logs.String(), "msg=\"replica deleted\""); got != 0 {
+	if got := strings.Count(n.logs.String(), "msg=\"replica deleted\""); got != applyLines {
 		t.Errorf("%d deletions told in full", got)
 	}
 	if !strings.Contains(n.logs.String(), "replica deletion messages suppressed\" partitions=45") {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 func (a *ControllerAPI) registerBroker(r *Request) (kmsg.Response, error) {
@@ -31,7 +32,10 @@ func (a *ControllerAPI) registerBroker(r *Request) (kmsg.Response, error) {
 func (a *ControllerAPI) brokerHeartbeat(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
-	reply, err := do[controller.HeartbeatReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.Heartbeat(at, req) })
+	reply, err := do[controller.HeartbeatReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
+		return c.Heartbeat(at, req)
+	})
 	if err != nil {
 		return nil, err
 	}

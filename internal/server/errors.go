@@ -50,6 +50,7 @@ var sentinels = []struct {
 	{log.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch},
 	{log.ErrInvalidTxnState, kerr.InvalidTxnState},
 	{log.ErrCoordinatorFenced, kerr.TransactionCoordinatorFenced},
+	{log.ErrTooManyProducers, kerr.ThrottlingQuotaExceeded},
 	{log.ErrRecordListTooLarge, kerr.RecordListTooLarge},
 	{log.ErrClosed, kerr.NotLeaderForPartition},
 

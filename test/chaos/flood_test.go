@@ -243,7 +243,7 @@ func floodProducers(n *node, turn int64) error {
 		if err != nil {
 			return err
 		}
-		if code := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode; code != 0 {
+		if code := resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode; code != 0 && code != kerr.ThrottlingQuotaExceeded.Code {
 			return fmt.Errorf("error code %d", code)
 		}
 	}
