@@ -176,6 +176,9 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 		s.pending.change.LeaderEpoch != sent.LeaderEpoch || !slices.Equal(s.pending.change.NewISR, sent.NewISR) {
 		return AlterIgnored
 	}
+	if p := s.follower(sent.Joining); p != nil {
+		p.joinRejected = outcome == AlterRefused
+	}
 	switch outcome {
 	case AlterRefused:
 		s.pending = nil

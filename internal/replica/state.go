@@ -100,6 +100,9 @@ type Progress struct {
 
 	lastFetch          time.Time
 	lastFetchLeaderEnd int64
+	// joinRejected is set if the controller rejected the last ISR expansion with this replica, for example because its
+	// disk is full. The high watermark then does not wait for the replica to join.
+	joinRejected bool
 }
 
 // caughtUp says whether the replica lacks nothing, or has lacked something for no longer than lag.

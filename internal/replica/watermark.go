@@ -18,7 +18,7 @@ func (s *State) NextHighWatermark(hw, end int64, now time.Time, lag time.Duratio
 		if mutantWatermarkEarly && f.End == NoOffset {
 			continue
 		}
-		if f.End < next && (s.inMaximalISR(f.ID) || f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
+		if f.End < next && (s.inMaximalISR(f.ID) || !f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
 			next = f.End
 		}
 	}
