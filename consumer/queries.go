@@ -3,6 +3,8 @@ package consumer
 import (
 	"context"
 	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // TimedPosition is the first record that is not older than some time.
@@ -62,7 +64,7 @@ func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition
 func (c *Consumer) query(ctx context.Context, questions map[TopicPartition]question) (map[TopicPartition]answer, error) {
 	done := map[TopicPartition]answer{}
 	var last error
-	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
+	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
 		byNode, err := c.leaders(ctx, questions)
 		if err != nil {
 			return nil, err
@@ -110,7 +112,7 @@ func (c *Consumer) leaders(ctx context.Context, questions map[TopicPartition]que
 	for tp := range questions {
 		topics = append(topics, tp.Topic)
 	}
-	if _, err := c.partitionCounts(ctx, topics); err != nil {
+	if _, err := c.loadMetadata(ctx, topics, false); err != nil {
 		return nil, err
 	}
 	byNode := map[int32][]asked{}
@@ -165,15 +167,15 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 	if len(partitions) == 0 {
 		return committed, nil
 	}
-	for wait := c.o.RetryBackoff; ; wait = min(2*wait, c.o.RetryBackoffMax) {
-		answers, err := c.fetchCommitted(ctx, partitions)
+	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
+		answers, err := c.fetchCurrentCommits(ctx, partitions)
 		if err != nil {
 			return nil, &GroupError{c.o.GroupID, "fetch offsets", err}
 		}
 		var again error
 		for tp, a := range answers {
 			switch {
-			case retriable(a.code):
+			case retriable(a.code) || a.code == codeStaleMemberEpoch:
 				again = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
 			case a.code != codeNone:
 				return nil, &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
@@ -190,6 +192,38 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 		case <-time.After(wait):
 		}
 	}
+}
+
+// fetchCurrentCommits fetches committed offsets under the topics' current IDs. Topics that do not exist are omitted.
+func (c *Consumer) fetchCurrentCommits(ctx context.Context, tps []TopicPartition) (map[TopicPartition]answer, error) {
+	resp, err := c.loadMetadata(ctx, topicsOf(tps), false)
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range resp.Topics {
+		if t.Topic != nil && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
+			return nil, &PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: codeError(t.ErrorCode)}
+		}
+	}
+	ids := map[TopicPartition][16]byte{}
+	c.mu.Lock()
+	for _, tp := range tps {
+		if t := c.cluster.topics[tp.Topic]; t != nil {
+			ids[tp] = t.id
+		}
+	}
+	c.mu.Unlock()
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	return c.fetchCommitted(ctx, ids)
+}
+
+func topicsOf(partitions []TopicPartition) (topics []string) {
+	for _, tp := range partitions {
+		topics = append(topics, tp.Topic)
+	}
+	return topics
 }
 
 // Lag is how many offsets lie between the positions of partitions and the ends of their logs, which are asked for. A

@@ -9,13 +9,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
 )
 
 const (
-	queueLength = 1024    // events that may wait for one shard; more wait with their senders
-	loadLimit   = 1 << 31 // bytes that one compressed batch may decode to while loading
+	queueLength = 1024 // events that may wait for one shard; more wait with their senders
+
 )
 
 // runner owns one shard and the goroutine that drives it.
@@ -253,7 +254,7 @@ func (r *runner[S, R]) replayBatch(b record.Batch, seen func(R)) (records int, e
 	if b.IsTransactional() {
 		producer = b.ProducerID()
 	}
-	it := record.NewRecordIterator(b, record.Limits{MaxDecompressed: loadLimit})
+	it := record.NewRecordIterator(b, record.InternalLimits)
 	defer it.Close()
 	for it.Next() {
 		rec := it.Record()
@@ -366,7 +367,7 @@ func (r *runner[S, R]) arm(timer *time.Timer) {
 // shard, replies to their callers now or with the batch.
 func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
 	for _, note := range fx.Notes {
-		note.Kind.Tell(r.notes, note.Level, note.Message, note.Args...)
+		ledger.Record(r.notes, note)
 	}
 	if fx.Beside != nil {
 		r.beside(fx.Beside) // also when the write fails: the shard waits for the outcome
