@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"log/slog"
 	"math"
 	"slices"
 
@@ -32,8 +31,9 @@ func (n *node) warnOfTooFewReplicas(image *metadata.Image) {
 		repair := broker.ReplicationRepair(n.config, name, replicas, brokers)
 		if repair != "" && !slices.Contains(n.repairsLogged, repair) {
 			n.repairsLogged = append(n.repairsLogged, repair)
-			ledger.BrokerChange.Tell(n.logger, slog.LevelWarn, "internal topic has too few replicas for this cluster",
-				"topic", name, "replicas", replicas, "brokers", brokers, "repair", repair)
+			ledger.Record(n.logger, ledger.Entry{
+				Topic: name, Reason: ledger.TooFewReplicas, Info: ledger.BrokerInfo{Broker: n.id, Repair: repair},
+			})
 		}
 	}
 }

@@ -2,7 +2,6 @@ package quorum
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 
 	"github.com/stelelog/stele/internal/ledger"
@@ -60,9 +59,9 @@ func (c *Core) OtherDirectory(voter Voter, found Identity, st Statement) {
 			return // the next report retries
 		}
 		delete(c.successors, oldID)
-		ledger.BrokerChange.Tell(c.log, slog.LevelWarn, "replaced a voter that lost its metadata directory",
-			"voter", voter.VoterID, "fromDirectory", voter.VoterDirectoryID.String(),
-			"toDirectory", found.DirectoryID.String())
+		ledger.Record(c.log, ledger.Entry{Reason: ledger.VoterReplaced, Info: ledger.BrokerInfo{
+			Broker: voter.VoterID, FromDirectory: voter.VoterDirectoryID.String(), ToDirectory: found.DirectoryID.String(),
+		}})
 	}
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		after := slices.Clone(now)

@@ -244,9 +244,10 @@ func TestM060_ControlSim(t *testing.T) {
 		for name, n := range w.counts {
 			sum[name] += n
 		}
-		faults := w.counts["controller crashes"] + w.counts["broker crashes"] + w.counts["elections"] + w.counts["partitions"] + w.counts["voter changes"]
+		faults := w.counts["controller crashes"] + w.counts["broker crashes"] + w.counts["elections"] + w.counts["partitions"] +
+			w.counts["voter changes"] + w.counts["wiped disks"]
 		if faults < 200 || w.counts["admin operations"] < 2000 || w.now < 10*time.Minute {
-			t.Errorf("seed %d: %d crashes, elections, partitions and voter changes, %d operations, %v: the run shows too little", seed, faults, w.counts["admin operations"], w.now)
+			t.Errorf("seed %d: %d crashes, elections, partitions, voter changes and wiped disks, %d operations, %v: the run shows too little", seed, faults, w.counts["admin operations"], w.now)
 		}
 	}
 	t.Logf("%d runs in %v: %v", runs, time.Since(began).Round(time.Second), sum)
