@@ -375,7 +375,7 @@ func TestDynamicQuorum(t *testing.T) {
 	tr.awaitFenced(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
 	for _, command := range []string{"topic describe kept", "events --warnings"} {
-		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "", strings.Fields(command)...).out, "acks=all are refused"); {
+		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "", strings.Fields(command)...).out, "acks=all are rejected"); {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s does not say that too few are in sync", command)
 			}

@@ -252,7 +252,7 @@ func (e *env) describeTopic(ctx context.Context, admin *kadm.Client, topic strin
 		case p.Leader >= 0 && !answered:
 			partition.Error = fmt.Sprintf("its leader, broker %d, does not answer", p.Leader)
 		case len(p.ISR) < min(minISR, len(p.Replicas)):
-			partition.Error = "too few in sync: writes with acks=all are refused"
+			partition.Error = "too few in sync: writes with acks=all are rejected"
 		}
 		if start, ok := starts.Lookup(topic, p.Partition); ok && start.Err == nil {
 			partition.LogStartOffset = start.Offset

@@ -385,7 +385,7 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 		}
 	}
 	n := newStele(t, []string{"process.roles=broker", "node.id=10", "cluster.id=" + cluster, "broker.heartbeat.interval.ms=500",
-		"offsets.topic.replication.factor=2", "group.initial.rebalance.delay.ms=0"})
+		"offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3", "group.initial.rebalance.delay.ms=0"})
 	n.settings = append(n.settings, "listeners=PLAINTEXT://"+n.Addr(), "controller.quorum.voters=1@"+kafka.ControllerAddr())
 	t.Cleanup(n.Kill)
 	m.check("starts", func() error { return n.Start(ctx) })

@@ -164,9 +164,6 @@ func (w *world) rested(mark int64, answered int) error {
 	}
 	for _, v := range active.core.Status().Voters {
 		s := w.servers[v.VoterID]
-		if w.wiped(v) && s.formation != nil {
-			continue // none of the listed voters knows the quorum any more
-		}
 		if w.wiped(v) {
 			return fmt.Errorf("the wiped voter %d was not replaced", s.id)
 		}

@@ -556,6 +556,10 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 			continue
 		}
 		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() {
+			if peer.formation != nil && s.alive(life) && s.core != nil {
+				peer.formation.Heard(from, s.core.Statement(self)) // every request carries the sender's statement
+				peer.decide()
+			}
 			peer.take(from, self, raw, nil)
 			if peer.core != nil && peer.dir != to.VoterDirectoryID {
 				found, st := peer.identity(), peer.core.Statement(peer.voter())
