@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
@@ -98,10 +99,13 @@ func New(o Options) (*Consumer, error) {
 		retryBackoff: o.RetryBackoff, retryBackoffMax: o.RetryBackoffMax, requestTimeout: o.RequestTimeout,
 		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, lastEpoch: o.CheckOnFetch,
 	}
+	versions := kversion.Tip() // ends before the versions that commit by topic ID
+	versions.SetMaxKeyVersion(kmsg.OffsetCommit.Int16(), topicIDVersion)
+	versions.SetMaxKeyVersion(kmsg.OffsetFetch.Int16(), topicIDVersion)
 	maxResponse := int32(min(max(100<<20, int64(o.FetchMaxBytes)*3/2), 1<<30)) // the client allows at most 1 GiB
 	options := []kgo.Opt{
 		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID), kgo.SoftwareNameAndVersion("stele-consumer", "1"),
-		kgo.MaxVersions(kversion.Tip()), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
+		kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
 		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(maxResponse),
 	}
 	if o.TLS != nil {

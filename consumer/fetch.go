@@ -388,7 +388,8 @@ func (c *Consumer) accept(p *partition, tag fetchTag, x piece, now time.Time) bo
 		}
 	}
 	if l := x.resp.CurrentLeader; x.resp.ErrorCode != codeNone && l.LeaderEpoch >= 0 {
-		if !c.cluster.replaced(p.tp.Topic, tag.id) && c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
+		if !c.cluster.replaced(p.tp.Topic, tag.id) &&
+			c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
 			c.teach(p)
 		}
 	}

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// ResetPolicy says where to go on when there is no position to go on from: auto.offset.reset. The zero value is ResetLatest,
-// as in Kafka. Records that were cut from a log are another matter: every policy but ResetNone goes on where the histories
-// part.
+// ResetPolicy selects the position when there is no valid one: auto.offset.reset. The zero value is ResetLatest, as in
+// Kafka. After a log truncation, every policy except ResetNone resumes at the first divergent offset.
 type ResetPolicy struct {
 	kind resetKind
 	back time.Duration

@@ -2,12 +2,16 @@ package cluster
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
 	"regexp"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	stele "github.com/stelelog/stele/consumer"
 )
@@ -183,6 +187,39 @@ func TestConsumerRejectsCommitsFromADeletedTopic(t *testing.T) {
 			if !errors.Is(err, stele.ErrStalePosition) {
 				f.t.Errorf("commit %d: %v", i, err)
 			}
+		}
+		f.expectCommit(c, 0)
+	})
+}
+
+// slowCommitConn delays OffsetCommit requests by two seconds.
+type slowCommitConn struct{ net.Conn }
+
+func (c slowCommitConn) Write(frame []byte) (int, error) {
+	if kmsg.Key(binary.BigEndian.Uint16(frame[4:])) == kmsg.OffsetCommit {
+		time.Sleep(2 * time.Second)
+	}
+	return c.Conn.Write(frame)
+}
+
+func TestConsumerCommitInFlightDoesNotReachARecreatedTopic(t *testing.T) {
+	inBothProtocols(t, func(f *fixture, o stele.Options) {
+		f.create("t", 1)
+		f.write("t", 0, 5)
+		o.DisableAutoCommit = true
+		o.Dialer = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := f.client.net.dial(ctx, network, address)
+			return slowCommitConn{conn}, err
+		}
+		c := f.open(o)
+		f.expect(c, 0, 5)
+		result := make(chan error, 1)
+		go func() { result <- c.Commit(f.t.Context()) }()
+		time.Sleep(time.Second)
+		f.delete("t")
+		f.create("t", 1)
+		if err := <-result; !errors.Is(err, stele.ErrStalePosition) {
+			f.t.Errorf("commit: %v", err)
 		}
 		f.expectCommit(c, 0)
 	})

@@ -275,7 +275,10 @@ func (f *fixture) deleteRecords(topic string, partition int, before int64) {
 
 // open creates a consumer that is closed with the test.
 func (f *fixture) open(o stele.Options) *stele.Consumer {
-	o.BootstrapServers, o.Dialer = []string{"n1:9092"}, f.w.net.attach(clientHost).dial
+	o.BootstrapServers = []string{"n1:9092"}
+	if o.Dialer == nil {
+		o.Dialer = f.client.net.dial
+	}
 	o.Logger = slog.New(&lineHandler{l: f.w.lines, who: o.ClientID})
 	c, err := stele.New(o)
 	f.must(err)
