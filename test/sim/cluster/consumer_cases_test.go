@@ -208,7 +208,7 @@ func TestConsumerCommitInFlightDoesNotReachARecreatedTopic(t *testing.T) {
 		f.write("t", 0, 5)
 		o.DisableAutoCommit = true
 		o.Dialer = func(ctx context.Context, network, address string) (net.Conn, error) {
-			conn, err := f.client.net.dial(ctx, network, address)
+			conn, err := f.client.net.Dial(ctx, network, address)
 			return slowCommitConn{conn}, err
 		}
 		c := f.open(o)
@@ -435,7 +435,7 @@ func TestConsumerShortPollDeadlineDoesNotCancelTheRevocationCommit(t *testing.T)
 		go readFor(f.open(o), time.Hour)
 		time.Sleep(5 * time.Second) // the revocation now waits for a Poll
 		for node := 1; node <= 3; node++ {
-			f.w.net.reset(clientHost, node) // the commit has to reconnect first
+			f.w.net.Reset(clientHost, node) // the commit has to reconnect first
 		}
 		for range 100 {
 			if got, err := readFor(c, time.Microsecond); len(got) > 0 || err != nil {
@@ -454,8 +454,8 @@ func TestConsumerLeavesAnIsolatedLeaderAndIgnoresItsMetadata(t *testing.T) {
 		c := f.openAssigned(stele.Options{Reset: stele.ResetNone})
 		f.expect(c, 0, 5)
 		for _, node := range []int{1, 3} {
-			defer f.w.net.block(2, node)()
-			defer f.w.net.block(node, 2)()
+			defer f.w.net.Block(2, node)()
+			defer f.w.net.Block(node, 2)()
 		}
 		time.Sleep(10 * time.Second)
 		f.write("t", 0, 5)

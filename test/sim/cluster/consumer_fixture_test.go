@@ -277,7 +277,7 @@ func (f *fixture) deleteRecords(topic string, partition int, before int64) {
 func (f *fixture) open(o stele.Options) *stele.Consumer {
 	o.BootstrapServers = []string{"n1:9092"}
 	if o.Dialer == nil {
-		o.Dialer = f.client.net.dial
+		o.Dialer = f.client.net.Dial
 	}
 	o.Logger = slog.New(&lineHandler{l: f.w.lines, who: o.ClientID})
 	c, err := stele.New(o)

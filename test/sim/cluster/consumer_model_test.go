@@ -173,7 +173,7 @@ func (m *consumerModel) clusterEvent() {
 		m.w.lines.say("%s subscribes to %v", member.name, member.topics)
 		m.must(member.Subscribe(member.topics...))
 	default:
-		m.w.net.reset(clientHost, 1+m.rng.IntN(3))
+		m.w.net.Reset(clientHost, 1+m.rng.IntN(3))
 	}
 }
 
