@@ -79,7 +79,7 @@ func (z *fuzzed) stop(t testing.TB) {
 func (z *fuzzed) await(t testing.TB, most int) {
 	const own = 4 // to its controller
 	for deadline := time.Now().Add(20 * time.Second); z.n.server.Connections() > most+own; {
-		time.Sleep(time.Millisecond) // house:allow connections end without an event; the deadline bounds the polling
+		time.Sleep(time.Millisecond) // lint:allow connections end without an event; the deadline bounds the polling
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<20)
 			t.Fatalf("%d connections hang:\n%s", z.n.server.Connections(), stacks[:runtime.Stack(stacks, true)])

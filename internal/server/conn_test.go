@@ -295,7 +295,7 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 		if time.Now().After(end) {
 			t.Fatalf("waited in vain for %s", what)
 		}
-		time.Sleep(time.Millisecond) // house:allow counters of the server under test change without an event; waitFor bounds the polling
+		time.Sleep(time.Millisecond) // lint:allow counters of the server under test change without an event; waitFor bounds the polling
 	}
 }
 

@@ -1,4 +1,4 @@
-package house
+package lint
 
 import (
 	"bufio"
@@ -77,7 +77,7 @@ var rules = []rule{
 	{
 		name:    "left open",
 		pattern: regexp.MustCompile(`\b(TODO|FIXME|XXX)\b`),
-		in:      func(p string) bool { return !under(p, "test/house") },
+		in:      func(p string) bool { return !under(p, "test/lint") },
 		instead: "finish it, or say in the docs what does not work yet",
 	},
 	{
@@ -97,7 +97,7 @@ var rules = []rule{
 	{
 		name:    "a path of somebody's machine",
 		pattern: regexp.MustCompile(`/home/[a-z]+/|/root/|/work/`),
-		in:      func(p string) bool { return !under(p, "test/house") },
+		in:      func(p string) bool { return !under(p, "test/lint") },
 		instead: "use t.TempDir, a flag or an environment variable",
 	},
 }
@@ -131,7 +131,7 @@ func files(t *testing.T) []string {
 }
 
 // exempt marks a line whose breach of a rule has a reason written beside it.
-const exempt = "house:allow "
+const exempt = "lint:allow "
 
 // No file breaks a rule of the house; the message says what to write instead.
 func TestHouseRules(t *testing.T) {
