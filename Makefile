@@ -6,13 +6,18 @@ MINUTES ?= 3
 FILES   := $(shell git ls-files '*.go' 2>/dev/null)
 
 .DEFAULT_GOAL := help
-.PHONY: help build run test race lint interop differential sim chaos mutants bench fuzz clean
+.PHONY: help build cross run test race lint interop differential sim chaos mutants bench fuzz clean
 
 help: ## list the targets
 	@grep -E '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)/  make \1|\2/' | column -t -s '|'
 
 build: ## build the static binary into bin/stele
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
+
+cross: ## compile all packages for Linux and macOS, amd64 and arm64
+	for os in linux darwin; do for arch in amd64 arm64; do \
+		CGO_ENABLED=0 GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
+	done; done
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve
@@ -46,7 +51,7 @@ sim: ## the simulators, and several brokers; SEEDS=n, ROUNDS=n for more
 	SEEDS=$$((($(SEEDS) + 5) / 6)) $(GO) test ./test/sim/cluster -count=1 -v -run TestClusterSim -timeout 3h
 	SEEDS=$$((($(SEEDS) + 9) / 10)) $(GO) test ./test/sim/cluster -count=1 -run TestConsumerModel -timeout 3h
 
-chaos: ## kill -9 loops and full disks on real processes; needs root; MINUTES=n for all of it
+chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
