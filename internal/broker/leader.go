@@ -74,7 +74,9 @@ func (l *leaderEndpoint) connect(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-	conn, err := wire.Dial(limited, l.broker.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID)})
+	conn, err := wire.Dial(limited, l.broker.opts.Dial, addr, wire.DialOptions{
+		ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID), Broker: l.broker.identity(),
+	})
 	if err != nil {
 		return err
 	}

@@ -79,7 +79,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, wire.DialOptions{ClientID: p.clientID})
+	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, wire.DialOptions{ClientID: p.clientID, Broker: p.broker.identity()})
 	if err != nil {
 		return nil, err
 	}
@@ -130,4 +130,9 @@ func (p *peers) close() {
 			one.conn.Close()
 		}
 	}
+}
+
+// identity lets other brokers serve this broker's connections outside their clients' memory budgets.
+func (b *Broker) identity() *wire.BrokerIdentity {
+	return &wire.BrokerIdentity{ID: b.opts.NodeID, Incarnation: b.opts.IncarnationID}
 }

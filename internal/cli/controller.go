@@ -196,7 +196,8 @@ func (n *node) startQuorum(ctx context.Context) error {
 	}
 	host, err := quorum.Open(quorum.Options{
 		FS: n.fs, Now: n.seams.Now, Dir: n.plan.MetadataDir, Identity: n.identity(),
-		Controller: controller.Options{NodeID: n.id, ClusterID: n.plan.ClusterID, Static: n.config, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
+		Controller: controller.Options{NodeID: n.id, ClusterID: n.plan.ClusterID, Static: n.config, MemoryLimit: memoryLimit(),
+			Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
 		Config: quorum.Config{
 			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")), SegmentMs: n.config.Long("metadata.log.segment.ms"),
 			Snapshots: quorum.SnapshotRules{

@@ -24,10 +24,9 @@ const (
 	giveBack   = 30 * time.Second
 )
 
-// tendMemory keeps the Go runtime's soft memory limit near what is alive, until ctx
-// ends: tight on a small node, and out of the way of one that has much to hold, which
-// a fixed limit would make collect without end. In quiet times it gives memory back.
-// GOMEMLIMIT, when set, is left alone.
+// tendMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
+// memoryLimit, until ctx ends. It returns unused memory to the system when the node is idle. GOMEMLIMIT, if set, is
+// left unchanged.
 func tendMemory(ctx context.Context) {
 	limited := os.Getenv("GOMEMLIMIT") != ""
 	ticker := time.NewTicker(memoryLook)
@@ -38,7 +37,7 @@ func tendMemory(ctx context.Context) {
 		before := m.allocated
 		m.read()
 		if !limited {
-			debug.SetMemoryLimit(max(memoryFloor, 2*m.live+64<<20))
+			debug.SetMemoryLimit(min(max(memoryFloor, 2*m.live+64<<20), memoryLimit()/3*2))
 		}
 		now := time.Now()
 		if quiet := !last.IsZero() && m.allocated-before < quietBytes; quiet && m.wasteful() && now.Sub(given) >= giveBack {

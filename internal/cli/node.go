@@ -26,6 +26,7 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/txn"
 	"github.com/stelelog/stele/internal/vfs"
@@ -152,13 +153,14 @@ func (n *node) listen() error {
 	}
 	opts := server.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.authorizer,
-		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.config.Long("queued.max.request.bytes"),
+		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
 		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")), MaxConnections: maxConnections(orNever(n.config.Int("max.connections")), n.config.Int("log.max.open.files"), handleLimit()),
 		MaxConnectionsPerIP: orNever(n.config.Int("max.connections.per.ip")), MaxConnectionsPerIPOverrides: overrides,
 		Listen: n.seams.Listen,
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()
+		opts.IsBroker = n.brokerAPI.IsBroker
 		opts.Handlers = append(opts.Handlers, n.brokerAPI.Handlers()...)
 		for _, l := range n.config.ClientListeners() {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeBroker))
@@ -178,6 +180,7 @@ func (n *node) listen() error {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeController))
 		}
 	}
+	opts.MaxResponse = n.memory().response
 	n.server = server.New(opts)
 	if err := n.server.Start(); err != nil {
 		return err
@@ -362,7 +365,7 @@ func (n *node) startBroker() error {
 			InitialRebalanceDelay: orNever(n.config.Duration("group.initial.rebalance.delay.ms")), MaxSize: n.config.Int("group.max.size"),
 			OffsetMetadataMaxBytes: n.config.Int("offset.metadata.max.bytes"), OffsetsRetention: time.Duration(n.config.Long("offsets.retention.minutes")) * time.Minute,
 			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
-			Memory:          &group.Memory{Max: n.config.Long("group.coordinator.max.bytes")},
+			Memory:          &shard.Memory{Max: n.memory().groups},
 			ConsumerMaxSize: n.config.Int("group.consumer.max.size"), ConsumerAssignors: n.config.List("group.consumer.assignors"),
 			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
 			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config),
@@ -402,6 +405,7 @@ func (n *node) startTransactions() {
 			MaxTimeout: n.config.Duration("transaction.max.timeout.ms"), IDExpiration: n.config.Duration("transactional.id.expiration.ms"),
 			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
 			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"), NextProducerID: n.broker.TryProducerID,
+			Memory: &shard.Memory{Max: n.memory().transactions},
 		},
 		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
 	})
@@ -553,7 +557,7 @@ func (n *node) ready(ctx context.Context) error {
 	}
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas, Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
-		Ledger: n.ledger, Logger: n.logger, LogLevel: n.level,
+		Ledger: n.ledger, Logger: n.logger, LogLevel: n.level, SessionMemory: int(n.memory().sessions),
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.retainLedger()

@@ -114,3 +114,14 @@ func TestParkedRequestsKeepNobodyOut(t *testing.T) {
 		t.Errorf("%v after %v", err, time.Since(begun))
 	}
 }
+
+func TestBrokerIdentityRequiresTheIncarnationID(t *testing.T) {
+	t.Parallel()
+	n := startWithGroups(t)
+	if !n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: n.id, Incarnation: n.incarnation}) {
+		t.Error("the broker's own identity is rejected")
+	}
+	if n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: n.id}) || n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: 99}) {
+		t.Error("a broker id alone is accepted")
+	}
+}

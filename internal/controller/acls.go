@@ -101,7 +101,7 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 		}
 	}
 	o.add(recs...)
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func (c *Controller) newACLID() metadata.UUID {
@@ -198,20 +198,22 @@ type DeleteACLsReply struct {
 func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 	o := c.begin(at)
 	var reply DeleteACLsReply
-	removed := map[metadata.UUID]bool{}
+	removed, matches := map[metadata.UUID]bool{}, 0
 	var recs []metadata.Record
 	for i := range req.Filters {
 		f := &req.Filters[i]
 		filter := ACLFilter{int8(f.ResourceType), f.ResourceName, int8(f.ResourcePatternType), f.Principal, f.Host, int8(f.Operation), int8(f.PermissionType)}
 		matched := DescribeACLs(o.img, filter)
+		// A rule counts for each filter that matches it, because the response repeats it.
+		if matches += len(matched); matches > MaxRecordsPerRequest {
+			return failed(faultf(ErrInvalidRequest, "the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
+		}
 		for _, rec := range matched {
 			if removed[rec.ID] {
 				continue
 			}
 			removed[rec.ID] = true
-			if recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID}); len(recs) > MaxRecordsPerRequest {
-				return failed(faultf(ErrInvalidRequest, "the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
-			}
+			recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID})
 		}
 		reply.Matched = append(reply.Matched, matched)
 	}

@@ -54,7 +54,7 @@ func (c *Controller) IncrementalAlterConfigs(at At, req *kmsg.IncrementalAlterCo
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 // AlterConfigs replaces all settings of resources: those that are not named are removed.
@@ -76,7 +76,7 @@ func (c *Controller) AlterConfigs(at At, req *kmsg.AlterConfigsRequest) Result {
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.AlterConfigsRequestResourceConfig) *Error {
@@ -186,20 +186,33 @@ func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.Inc
 				return nil, faultf(ErrInvalidRequest, "the value of %s is null", x.Name)
 			}
 			value := o.listValue(resource, def)
-			for _, part := range config.SplitList(*x.Value) {
-				switch {
-				case x.Op == kmsg.IncrementalAlterConfigOpSubtract:
-					value = slices.DeleteFunc(value, func(v string) bool { return v == part })
-				case !slices.Contains(value, part):
-					value = append(value, part)
-				}
-			}
+			value = editList(value, config.SplitList(*x.Value), x.Op)
 			changes = append(changes, configChange{x.Name, new(strings.Join(value, ","))})
 		default:
 			return nil, faultf(ErrInvalidRequest, "operation %d is not known", x.Op)
 		}
 	}
 	return changes, nil
+}
+
+// editList appends the missing parts to list, or subtracts parts from it, in linear time.
+func editList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
+	in := map[string]bool{}
+	if op == kmsg.IncrementalAlterConfigOpSubtract {
+		for _, part := range parts {
+			in[part] = true
+		}
+		return slices.DeleteFunc(list, func(v string) bool { return in[v] })
+	}
+	for _, v := range list {
+		in[v] = true
+	}
+	for _, part := range parts {
+		if !in[part] {
+			in[part], list = true, append(list, part)
+		}
+	}
+	return list
 }
 
 // definition finds a setting that lists may be appended to: of topics and brokers, as in Kafka, not of groups and

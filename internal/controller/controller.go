@@ -28,6 +28,8 @@ type Options struct {
 	ClusterID string
 	// Static is the node's configuration; nil stands for all defaults.
 	Static *config.Broker
+	// MemoryLimit is the memory of this process in bytes, which bounds the metadata that clients can add; 0: no bound.
+	MemoryLimit int64
 	// Rand drives placement and topic ids. It must not be nil.
 	Rand *rand.Rand
 	// KRaftVersion is the level of kraft.version, which is the quorum's and stands in no record.
@@ -143,6 +145,8 @@ type op struct {
 	recs  []metadata.Record
 	// settings of topics, resolved once per operation.
 	topics map[string]topicSettings
+	// metricNames maps the names of topics with . or _, all . replaced by _, to the names; nil until needed.
+	metricNames map[string]string
 	// client is whose quota is charged, and throttle how long that client is to wait.
 	client   *Client
 	throttle time.Duration

@@ -57,7 +57,7 @@ func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"crypto/sha512"
 	"hash"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -79,7 +80,7 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 			o.add(w.rec)
 		}
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func (o *op) checkScramUser(name string, mechanism int8) *Error {
@@ -129,7 +130,9 @@ func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.Us
 	}
 	stored := newHash()
 	stored.Write(sign("Client Key"))
-	return &metadata.UserScramCredentialRecord{Name: u.Name, Mechanism: u.Mechanism, Salt: u.Salt, StoredKey: stored.Sum(nil), ServerKey: sign("Server Key"), Iterations: u.Iterations}
+	return &metadata.UserScramCredentialRecord{Name: u.Name, Mechanism: u.Mechanism, Iterations: u.Iterations,
+		Salt:      slices.Clone(u.Salt), // a slice of the request would keep its whole frame alive
+		StoredKey: stored.Sum(nil), ServerKey: sign("Server Key")}
 }
 
 // ScramCredential says which credential a user has: neither salt nor keys are shown.

@@ -73,7 +73,7 @@ func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationToke
 		ExpirationTimestamp: min(last.UnixMilli(), at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
 	}
 	o.add(rec)
-	return o.result(true, TokenReply{*rec, tokenHMAC(secret, rec.TokenID)})
+	return o.boundedResult(TokenReply{*rec, tokenHMAC(secret, rec.TokenID)})
 }
 
 // findToken is the token with that HMAC, if principal may renew it and it has not expired.

@@ -72,7 +72,10 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	if c.createsCoordinatorTopic(req) {
+		return o.result(true, reply)
+	}
+	return o.boundedResult(reply)
 }
 
 func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) {
@@ -91,6 +94,7 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 		return CreatedTopic{}, err
 	}
 	id := o.c.newTopicID()
+	o.noteMetricName(t.Topic)
 	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id})
 	o.add(recs...)
 	if _, set := overrides["min.insync.replicas"]; set && o.img.ELREnabled() {
@@ -155,13 +159,23 @@ func (o *op) checkName(name string) *Error {
 		return nil
 	}
 	// Metrics read . as _, so two such names must not differ in this alone.
-	plain := strings.ReplaceAll(name, ".", "_")
-	for other := range o.img.Topics().All() {
-		if len(other) == len(name) && strings.ReplaceAll(other, ".", "_") == plain {
-			return faultf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+	if o.metricNames == nil {
+		o.metricNames = map[string]string{}
+		for other := range o.img.Topics().All() {
+			o.noteMetricName(other)
 		}
 	}
+	if other, taken := o.metricNames[strings.ReplaceAll(name, ".", "_")]; taken {
+		return faultf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+	}
 	return nil
+}
+
+// noteMetricName makes checkName aware of a topic.
+func (o *op) noteMetricName(topic string) {
+	if strings.ContainsAny(topic, "._") {
+		o.metricNames[strings.ReplaceAll(topic, ".", "_")] = topic
+	}
 }
 
 // planPartitions decides the replicas of a new topic's partitions.
@@ -382,7 +396,7 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {

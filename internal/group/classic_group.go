@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/shard"
 )
 
 // The states of a classic group, spelled as on the wire.
@@ -48,7 +50,7 @@ type classicGroup struct {
 
 	rebalance rebalanceStory // while Preparing or Completing
 
-	held *held // what its members take is counted here
+	held *shard.Account // what its members take is counted here
 }
 
 // A member of a classic group.
@@ -83,7 +85,7 @@ type protocol struct {
 	metadata []byte
 }
 
-func newClassicGroup(now time.Time, id string, h *held) *classicGroup {
+func newClassicGroup(now time.Time, id string, h *shard.Account) *classicGroup {
 	g := &classicGroup{id: id, held: h, state: Empty, stateSince: now.UnixMilli()}
 	g.init()
 	return g
@@ -99,7 +101,7 @@ func (g *classicGroup) init() {
 
 // groupFromRecord makes a group as it was last written: Stable if it has members. Each supports only the
 // protocol that was chosen, since no other was written.
-func groupFromRecord(id string, v *GroupMetadataValue, h *held) *classicGroup {
+func groupFromRecord(id string, v *GroupMetadataValue, h *shard.Account) *classicGroup {
 	g := &classicGroup{
 		held:         h,
 		id:           id,
@@ -233,9 +235,13 @@ func (g *classicGroup) allSupport(name string) bool {
 func (g *classicGroup) choose() *string {
 	votes := map[string]int{}
 	most := 0
+	common := map[string]bool{}
 	for _, m := range g.members {
 		for _, p := range m.protocols {
-			if g.allSupport(p.name) {
+			if _, known := common[p.name]; !known {
+				common[p.name] = g.allSupport(p.name)
+			}
+			if common[p.name] {
 				votes[p.name]++
 				most = max(most, votes[p.name])
 				break

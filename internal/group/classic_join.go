@@ -38,7 +38,7 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 		}
 		g = newClassicGroup(now, req.Group, s.held)
 	}
-	if !s.hasRoom(g, req) {
+	if !s.hasRoom(g, j) {
 		s.refuseForSize(now, g, j, &fx)
 		return fx
 	}
@@ -66,7 +66,7 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 // fails the group is dropped again, unless it has gone on to write more: a retry makes it anew.
 func (s *Shard) create(g *classicGroup, fx *Effects) {
 	s.soft.groups[g.id] = g
-	s.held.add(groupSize)
+	s.held.Add(g.bytes())
 	if s.replicated.hasOffsets(g.id) {
 		return
 	}
@@ -84,12 +84,17 @@ func (s *Shard) create(g *classicGroup, fx *Effects) {
 
 // hasRoom is the check of group.max.size, and of the memory for all groups. While Preparing only members that are awaited count, so that
 // after a restart with a lower limit the last ones to rejoin are refused.
-func (s *Shard) hasRoom(g *classicGroup, req *kmsg.JoinGroupRequest) bool {
+func (s *Shard) hasRoom(g *classicGroup, j *join) bool {
+	req := j.req
 	known := g.byID[req.MemberID]
 	if known == nil && req.MemberID == "" && req.InstanceID != nil {
 		known = g.byInstance[*req.InstanceID] // a restart: it takes the place that it has
 	}
-	if !s.roomToJoin(known, req) {
+	counted := int64(0)
+	if known != nil {
+		counted = known.counted
+	}
+	if !s.roomToJoin(counted, j) {
 		return false
 	}
 	switch g.state {
@@ -197,12 +202,14 @@ func (s *Shard) addPending(now time.Time, g *classicGroup, id string, session ti
 		s.completeIfAllJoined(now, g, fx)
 	}
 	g.pending[id] = p
+	s.held.Add(p.bytes())
 	s.soft.timers.set(&p.expiry, now.Add(session))
 }
 
 func (s *Shard) removePending(g *classicGroup, p *pendingMember) {
 	s.soft.timers.stop(&p.expiry)
 	delete(g.pending, p.id)
+	s.held.Add(-p.bytes())
 }
 
 // addMember adds a new member and parks its join.

@@ -18,6 +18,9 @@ func (s *Shard) SyncGroup(now time.Time, to ReplyTo, req *kmsg.SyncGroupRequest)
 		return fx
 	}
 	g, m, err := s.checkSync(now, req)
+	if err == nil && g.state == CompletingRebalance && m == g.leader && !s.roomToAssign(g, req.GroupAssignment) {
+		err = ErrGroupMaxSizeReached
+	}
 	if err != nil {
 		fx.Reply(to, syncError(err))
 		return fx

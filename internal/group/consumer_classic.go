@@ -229,7 +229,7 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned
 	unfinished.Value.Leader = nil
 	fx.Append(unfinished)
 	s.soft.groups[g.id] = classic
-	s.held.add(groupSize)
+	s.held.Add(classic.bytes())
 	for _, m := range classic.members {
 		s.restartSession(now, classic, m)
 	}
@@ -277,10 +277,14 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	if req.InstanceID != nil {
 		owner, instance = g.instances[*req.InstanceID]
 	}
+	counted := int64(0)
+	if current, ok := g.members.Get(cmp.Or(owner, req.MemberID)); ok {
+		counted = consumerMemberBytes("", current)
+	}
 	switch {
 	case s.config.NoUpgrade && s.config.NoDowngrade:
 		return nil, ErrInconsistentGroupProtocol
-	case !isKnown && !instance && (len(g.members.Newest()) >= s.config.ConsumerMaxSize || !s.roomToJoin(nil, req)):
+	case !isKnown && !instance && len(g.members.Newest()) >= s.config.ConsumerMaxSize, !s.roomToJoin(counted, j):
 		return nil, ErrGroupMaxSizeReached
 	case req.ProtocolType != consumerProtocolType || len(j.protocols) == 0 || !g.shares(j.protocols, req.MemberID):
 		return nil, ErrInconsistentGroupProtocol

@@ -42,7 +42,7 @@ type partitionID struct {
 // firstConsumerEpoch is the epoch of a group, and of its target, before the first one is written (KAFKA-20268).
 const firstConsumerEpoch = 1
 
-func newConsumerGroup(id string, h *held) *consumerGroup {
+func newConsumerGroup(id string, h *shard.Account) *consumerGroup {
 	g := &consumerGroup{
 		id:     id,
 		epoch:  shard.NewTable(shard.Watch[struct{}, *ConsumerGroupValue]{}),
@@ -58,7 +58,7 @@ func newConsumerGroup(id string, h *held) *consumerGroup {
 				g.countMember(id, is.V, 1)
 			}
 		},
-		Size: consumerMemberBytes, Held: h.add,
+		Size: consumerMemberBytes, Held: h.Add,
 	})
 	g.currents = shard.NewTable(shard.Watch[string, *ConsumerCurrentValue]{
 		Changed: func(id string, was, is shard.Value[*ConsumerCurrentValue]) {
@@ -69,10 +69,10 @@ func newConsumerGroup(id string, h *held) *consumerGroup {
 				g.own(id, is.V)
 			}
 		},
-		Size: currentBytes, Held: h.add,
+		Size: currentBytes, Held: h.Add,
 	})
-	g.targets = shard.NewTable(shard.Watch[string, *ConsumerTargetMemberValue]{Size: targetBytes, Held: h.add})
-	g.regexes = shard.NewTable(shard.Watch[string, *ConsumerRegexValue]{Size: regexBytes, Held: h.add})
+	g.targets = shard.NewTable(shard.Watch[string, *ConsumerTargetMemberValue]{Size: targetBytes, Held: h.Add})
+	g.regexes = shard.NewTable(shard.Watch[string, *ConsumerRegexValue]{Size: regexBytes, Held: h.Add})
 	return g
 }
 
@@ -239,7 +239,7 @@ func (r *replicated) consumer(id string) *consumerGroup {
 	if g == nil {
 		g = newConsumerGroup(id, r.held)
 		r.consumers[id] = g
-		r.held.add(consumerGroupSize)
+		r.held.Add(g.bytes())
 	}
 	return g
 }
@@ -281,7 +281,7 @@ func setOrRemove[K comparable, V any](r *replicated, offset int64, g *consumerGr
 	r.journal.Note(offset, t, func() {
 		if g.vacant() && r.consumers[g.id] == g {
 			delete(r.consumers, g.id)
-			r.held.add(-consumerGroupSize)
+			r.held.Add(-g.bytes())
 		}
 	})
 }

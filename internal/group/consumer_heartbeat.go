@@ -225,16 +225,19 @@ func (b *beat) findMember() error {
 	return nil
 }
 
-// room says whether what the heartbeat brings may be held: of a member that is known, what is more than it has.
+// room reports whether the memory bound admits the heartbeat. A known member is charged for its growth only.
 func (b *beat) room(known *ConsumerMemberValue) bool {
-	n := int64(memberSize + len(deref(b.req.SubscribedTopicRegex)))
-	for _, topic := range b.req.SubscribedTopicNames {
-		n += int64(len(topic) + 16)
-	}
+	req := b.req
+	n := consumerMemberBytes("", &ConsumerMemberValue{
+		ClientID: b.client.ClientID, InstanceID: req.InstanceID, RackID: req.RackID,
+		Regex: req.SubscribedTopicRegex, Topics: req.SubscribedTopicNames,
+	})
 	if known != nil {
-		return n <= consumerMemberBytes("", known) || b.s.held.room(n-consumerMemberBytes("", known))
+		n -= consumerMemberBytes("", known)
+	} else {
+		n += b.g.bytes() + int64(4*len(req.MemberID))
 	}
-	return b.s.held.room(n + consumerGroupSize)
+	return b.s.held.Admits(b.client.name(), n)
 }
 
 // checkEpoch refuses a member that is ahead of what is known of it, or behind. One step behind is the member that missed

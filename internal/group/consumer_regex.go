@@ -79,8 +79,9 @@ func regexSize(re *syntax.Regexp) int {
 	return size
 }
 
-// compileRegex compiles a regular expression that has to match whole names.
-func compileRegex(text string) (*regexp.Regexp, error) {
+// CompileRegex compiles a regular expression that has to match whole names. It returns an error for one that is
+// invalid or too large to accept from a client.
+func CompileRegex(text string) (*regexp.Regexp, error) {
 	if err := checkRegex(text); err != nil {
 		return nil, err
 	}
@@ -93,7 +94,7 @@ func (j *regexJob) run(ctx context.Context) *RegexResult {
 	result := &RegexResult{group: j.group, image: j.image, topics: map[string][]string{}}
 	for _, text := range j.regexes {
 		matched := []string{}
-		if re, err := compileRegex(text); err == nil { // it was checked before; an old version's may not be
+		if re, err := CompileRegex(text); err == nil { // it was checked before; an old version's may not be
 			for name := range j.image.Topics().All() {
 				if ctx.Err() != nil {
 					return result

@@ -86,6 +86,7 @@ type ListedGroup struct {
 // It may be answered at once.
 func (s *Shard) ListGroups(now time.Time, states, types []string) []ListedGroup {
 	var listed []ListedGroup
+	stateMatches, typeMatches := matcher(states), matcher(types)
 	for _, id := range s.groupIDs(now) {
 		l := ListedGroup{Group: id, State: Empty, Type: ClassicType}
 		if consumers := s.replicated.consumers[id]; consumers.exists() {
@@ -95,17 +96,25 @@ func (s *Shard) ListGroups(now time.Time, states, types []string) []ListedGroup 
 		} else if !s.simpleGroup(id) {
 			continue
 		}
-		if matches(states, l.State) && matches(types, l.Type) {
+		if stateMatches(l.State) && typeMatches(l.Type) {
 			listed = append(listed, l)
 		}
 	}
 	return listed
 }
 
-func matches(filter []string, word string) bool {
-	return len(filter) == 0 || slices.ContainsFunc(filter, func(f string) bool {
-		return strings.EqualFold(strings.TrimSpace(f), word)
-	})
+// matcher returns a test for the words in filter; an empty filter matches all. The filter, which may be long, is
+// scanned once for each distinct word.
+func matcher(filter []string) func(word string) bool {
+	results := map[string]bool{}
+	return func(word string) bool {
+		if _, known := results[word]; !known {
+			results[word] = len(filter) == 0 || slices.ContainsFunc(filter, func(f string) bool {
+				return strings.EqualFold(strings.TrimSpace(f), word)
+			})
+		}
+		return results[word]
+	}
 }
 
 // groupIDs lists every group, whether it has members, a record or offsets only.

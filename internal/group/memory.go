@@ -1,23 +1,8 @@
 package group
 
 import (
-	"sync/atomic"
-
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
-
-// Memory counts what the shards of a node hold of groups, their members and committed offsets, roughly, in bytes.
-// Clients make up groups, members and offsets as they like, so somebody has to. Shards that share one may be used
-// concurrently.
-type Memory struct {
-	// Max is how much there may be before new members and offsets are refused: ErrGroupMaxSizeReached and
-	// ErrInvalidCommitOffsetSize. What is there already goes on.
-	Max int64
-	n   atomic.Int64
-}
-
-// Bytes is how much there is.
-func (m *Memory) Bytes() int64 { return m.n.Load() }
 
 // What things take beside the strings and bytes in them, about.
 const (
@@ -29,26 +14,15 @@ const (
 	consumerGroupSize = 2 * groupSize
 )
 
-// held is a shard's part of the memory. A nil shared one counts nothing and has no limit.
-type held struct {
-	shared *Memory
-	n      int64
-}
-
-func (h *held) add(n int64) {
-	if h != nil && h.shared != nil && n != 0 {
-		h.n += n
-		h.shared.n.Add(n)
-	}
-}
-
-// room says whether n bytes more may be held.
-func (h *held) room(n int64) bool {
-	return n <= 0 || h == nil || h.shared == nil || h.shared.n.Load()+n <= h.shared.Max
-}
-
 // Release takes what the shard holds off its Memory. The shard must not be used afterwards.
-func (s *Shard) Release() { s.held.add(-s.held.n) }
+func (s *Shard) Release() { s.held.Release() }
+
+func (g *classicGroup) bytes() int64  { return int64(groupSize + len(g.id)) }
+func (g *consumerGroup) bytes() int64 { return int64(consumerGroupSize + 2*len(g.id)) }
+func (p *pendingMember) bytes() int64 { return int64(memberSize/2 + len(p.id)) }
+
+// name identifies the client for its share of the memory.
+func (c RequestContext) name() string { return c.ClientID + c.ClientHost }
 
 // count brings what is held up to what the member takes now.
 func (g *classicGroup) count(m *member) {
@@ -56,29 +30,44 @@ func (g *classicGroup) count(m *member) {
 	for i := range m.protocols {
 		n += int64(protocolSize + len(m.protocols[i].name) + len(m.protocols[i].metadata))
 	}
-	g.held.add(n - m.counted)
+	g.held.Add(n - m.counted)
 	m.counted = n
 }
 
 func (g *classicGroup) uncount(m *member) {
-	g.held.add(-m.counted)
+	g.held.Add(-m.counted)
 	m.counted = 0
 }
 
-// roomToJoin says whether what a join brings may be held: in place of what is held of the member, if it is known.
-func (s *Shard) roomToJoin(known *member, req *kmsg.JoinGroupRequest) bool {
-	n := int64(memberSize)
-	for i := range req.Protocols {
-		n += int64(protocolSize + len(req.Protocols[i].Name) + len(req.Protocols[i].Metadata))
+// roomToJoin reports whether the memory bound admits a join. counted is the member's current size, 0 for a new member.
+func (s *Shard) roomToJoin(counted int64, j *join) bool {
+	n := memberSize - counted
+	for _, p := range j.protocols {
+		n += int64(protocolSize + len(p.name) + len(p.metadata))
 	}
-	if known != nil {
-		n -= known.counted
+	if counted == 0 {
+		n += int64(2*len(j.req.Group) + 3*len(j.client.ClientID) + 2*len(deref(j.req.InstanceID)))
 	}
-	return s.held.room(n)
+	return s.held.Admits(j.client.name(), n)
 }
 
-func offsetBytes(topic string, v *OffsetCommitValue) int64 {
-	return int64(offsetSize + len(topic) + len(v.Metadata))
+// roomToAssign reports whether the memory bound admits the leader's assignments in place of the stored ones.
+func (s *Shard) roomToAssign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroupAssignment) bool {
+	n := 0
+	for i := range assignments {
+		n += len(assignments[i].MemberAssignment)
+	}
+	if stored, ok := s.replicated.groups.Get(g.id); ok {
+		for i := range stored.Members {
+			n -= len(stored.Members[i].Assignment)
+		}
+	}
+	return s.held.Admits(g.leader.clientID+g.leader.clientHost, 2*int64(n)) // counted in the record and in the members
+}
+
+// offsetBytes includes the group id, which every record of the offset repeats.
+func offsetBytes(group, topic string, v *OffsetCommitValue) int64 {
+	return int64(offsetSize + len(group) + len(topic) + len(v.Metadata))
 }
 
 func groupValueBytes(id string, v *GroupMetadataValue) int64 {

@@ -3,6 +3,7 @@ package group
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -14,7 +15,10 @@ import (
 func (r *rig) checkHeld() {
 	want := int64(0)
 	for _, g := range r.s.soft.groups {
-		want += groupSize
+		want += g.bytes()
+		for _, p := range g.pending {
+			want += p.bytes()
+		}
 		for _, m := range g.members {
 			want += m.counted
 		}
@@ -22,21 +26,21 @@ func (r *rig) checkHeld() {
 	for id, v := range r.s.replicated.groups.Newest() {
 		want += groupValueBytes(id, v)
 	}
-	for _, t := range r.s.replicated.offsets {
+	for id, t := range r.s.replicated.offsets {
 		for tp, e := range t.Newest() {
-			want += offsetBytes(tp.Topic, e.OffsetCommitValue)
+			want += offsetBytes(id, tp.Topic, e.OffsetCommitValue)
 		}
 	}
 	for _, t := range r.s.replicated.pending {
 		for key, e := range t.Newest() {
-			want += offsetBytes(key.Topic, e.OffsetCommitValue)
+			want += offsetBytes(key.group, key.Topic, e.OffsetCommitValue)
 		}
 	}
 	for _, g := range r.s.replicated.consumers {
-		want += consumerGroupSize + tableBytes(g.members, consumerMemberBytes) + tableBytes(g.targets, targetBytes) + tableBytes(g.currents, currentBytes) + tableBytes(g.regexes, regexBytes)
+		want += g.bytes() + tableBytes(g.members, consumerMemberBytes) + tableBytes(g.targets, targetBytes) + tableBytes(g.currents, currentBytes) + tableBytes(g.regexes, regexBytes)
 	}
-	if have := r.s.held.n; have != want || r.config.Memory.Bytes() != want {
-		panic(fmt.Sprintf("%d bytes are said to be held, %d of the memory, and there are %d", have, r.config.Memory.Bytes(), want))
+	if have := r.config.Memory.Bytes(); have != want {
+		panic(fmt.Sprintf("%d bytes are counted, want %d", have, want))
 	}
 }
 
@@ -52,7 +56,7 @@ func tableBytes[V any](t *shard.Table[string, V], size func(string, V) int64) in
 // go of makes room again.
 func TestMemoryOfGroupsIsBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(Config{InitialRebalanceDelay: -1, Memory: &Memory{Max: 20_000}})
+	r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: 20_000}})
 	answers := map[string]Response{}
 	r.told = func(name string, response Response) { answers[name] = response }
 	join := func(name, group string, size int) error {
@@ -100,5 +104,57 @@ func TestMemoryOfGroupsIsBounded(t *testing.T) {
 	r.s.Release()
 	if n := r.config.Memory.Bytes(); n != 0 {
 		t.Errorf("%d bytes are held after the shard was released", n)
+	}
+}
+
+// Each way of growing a group's state is counted and ends at the bound.
+func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
+	t.Parallel()
+	const size, bound = 4000, 100_000
+	long := strings.Repeat("x", size)
+	for name, grow := range map[string]func(r *rig, i int) Effects{
+		"pending members": func(r *rig, _ int) Effects {
+			req := joinRequest("g", "", "", 10000, 10000, "range")
+			req.Version = 5
+			return r.s.JoinGroup(r.now, r.handle("A"), RequestContext{ClientID: long}, req)
+		},
+		"assignments": func(r *rig, i int) Effects {
+			req := joinRequest(fmt.Sprint(i), "", "", 10000, 10000, "range")
+			req.Version = 3
+			r.apply(r.s.JoinGroup(r.now, r.handle("A"), RequestContext{}, req))
+			r.advance(r.now)
+			id := r.s.soft.groups[req.Group].leader.id
+			return r.s.SyncGroup(r.now, r.handle("A"), &kmsg.SyncGroupRequest{Group: req.Group, MemberID: id, Generation: 1,
+				GroupAssignment: []kmsg.SyncGroupRequestGroupAssignment{{MemberID: id, MemberAssignment: make([]byte, bound)}}})
+		},
+		"pending offsets": func(r *rig, i int) Effects {
+			r.apply(r.s.OffsetCommit(r.now, r.handle("A"), &kmsg.OffsetCommitRequest{Group: "g", Generation: -1,
+				Topics: []kmsg.OffsetCommitRequestTopic{{
+					Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Metadata: &long}},
+				}}}))
+			return r.s.TxnOffsetCommit(r.now, r.handle("A"), &kmsg.TxnOffsetCommitRequest{Group: "g", Generation: -1,
+				ProducerID: int64(i), Topics: []kmsg.TxnOffsetCommitRequestTopic{{
+					Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Metadata: &long}},
+				}}})
+		},
+	} {
+		r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: bound}})
+		rejected := false
+		r.told = func(_ string, response Response) {
+			switch reply := response.(type) {
+			case *JoinReply:
+				rejected = reply.Err == ErrGroupMaxSizeReached
+			case *SyncReply:
+				rejected = reply.Err == ErrGroupMaxSizeReached
+			case *CommitReply:
+				rejected = reply.Topics[0].Partitions[0].Err == ErrInvalidCommitOffsetSize
+			}
+		}
+		for i := 0; i < bound/size && !rejected && r.config.Memory.Bytes() <= bound; i++ {
+			r.apply(grow(r, i))
+		}
+		if !rejected {
+			t.Errorf("%s: not rejected at %d bytes", name, r.config.Memory.Bytes())
+		}
 	}
 }

@@ -68,6 +68,11 @@ func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, req *kmsg.TxnOffsetCo
 // store writes an offset for each partition that nothing is wrong with.
 func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic) *CommitReply {
 	groupErr := s.checkCommitter(now, c)
+	// Each existing group has a share of the memory's reserve; groups that a commit would create have one in common.
+	client := ""
+	if c.generation >= 0 || s.replicated.hasOffsets(c.group) {
+		client = c.group
+	}
 	adds := int64(0) // bytes that are held in addition
 	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
 	for i, t := range topics {
@@ -87,11 +92,12 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 				TopicID:         t.TopicID,
 			}
 			if err == nil {
-				more := offsetBytes(t.Topic, value)
-				if old, ok := s.replicated.offset(c.group, TopicPartition{t.Topic, p.Partition}); ok {
-					more -= offsetBytes(t.Topic, old.OffsetCommitValue)
+				more := offsetBytes(c.group, t.Topic, value)
+				// A pending offset is held in addition to the stored one.
+				if old, ok := s.replicated.offset(c.group, TopicPartition{t.Topic, p.Partition}); ok && !c.transactional {
+					more -= offsetBytes(c.group, t.Topic, old.OffsetCommitValue)
 				}
-				if adds += max(more, 0); more > 0 && !s.held.room(adds) {
+				if adds += max(more, 0); more > 0 && !s.held.Admits(client, adds) {
 					err = ErrInvalidCommitOffsetSize
 				}
 			}

@@ -37,13 +37,13 @@ type replicated struct {
 	// open counts the producers with a pending offset, by group and partition. It follows from pending.
 	open    map[string]map[TopicPartition]int
 	journal shard.Journal
-	held    *held
+	held    *shard.Account
 }
 
-func newReplicated(h *held) *replicated {
+func newReplicated(h *shard.Account) *replicated {
 	return &replicated{
 		held:      h,
-		groups:    shard.NewTable(shard.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.add}),
+		groups:    shard.NewTable(shard.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.Add}),
 		consumers: map[string]*consumerGroup{},
 		offsets:   map[string]*offsetTable{},
 		pending:   map[int64]*pendingTable{},
@@ -99,7 +99,10 @@ func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 	t := r.offsets[key.group]
 	if t == nil {
 		t = shard.NewTable(shard.Watch[TopicPartition, offsetEntry]{
-			Size: func(tp TopicPartition, e offsetEntry) int64 { return offsetBytes(tp.Topic, e.OffsetCommitValue) }, Held: r.held.add,
+			Size: func(tp TopicPartition, e offsetEntry) int64 {
+				return offsetBytes(key.group, tp.Topic, e.OffsetCommitValue)
+			},
+			Held: r.held.Add,
 		})
 		r.offsets[key.group] = t
 	}
@@ -124,7 +127,10 @@ func (r *replicated) setPending(offset, producerID int64, key offsetKey, entry o
 	if t == nil {
 		t = shard.NewTable(shard.Watch[offsetKey, offsetEntry]{
 			Changed: r.countOpen,
-			Size:    func(key offsetKey, e offsetEntry) int64 { return offsetBytes(key.Topic, e.OffsetCommitValue) }, Held: r.held.add,
+			Size: func(key offsetKey, e offsetEntry) int64 {
+				return offsetBytes(key.group, key.Topic, e.OffsetCommitValue)
+			},
+			Held: r.held.Add,
 		})
 		r.pending[producerID] = t
 	}

@@ -51,7 +51,7 @@ func newRig(config Config) *rig {
 	r.now = r.start
 	r.config.NewUUID = func() string { r.uuids++; return fmt.Sprintf("u%d", r.uuids) }
 	if config.Memory == nil {
-		r.config.Memory = &Memory{Max: 1 << 40}
+		r.config.Memory = &shard.Memory{Max: 1 << 40}
 	}
 	r.load()
 	return r

@@ -53,7 +53,7 @@ type Config struct {
 	ConsumerSettings func(image *metadata.Image, group string) ConsumerSettings
 
 	// Memory, unless nil, counts what all shards that it is given to hold, and limits it.
-	Memory *Memory
+	Memory *shard.Memory
 
 	// NewUUID makes the random half of member ids, in the form 8-4-4-4-12. It must be set.
 	NewUUID func() string
@@ -118,7 +118,7 @@ type Shard struct {
 	topicHashes map[metadata.UUID][]byte // as of that image
 	replicated  *replicated
 	soft        softState
-	held        *held
+	held        *shard.Account
 }
 
 // softState is all that the log does not hold. A revert leaves it alone.
@@ -136,7 +136,7 @@ type finish func(id WriteID, now time.Time, err error, fx *Effects)
 
 // NewShard makes an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
-	h := &held{shared: config.Memory}
+	h := &shard.Account{Memory: config.Memory}
 	return &Shard{
 		config:      config.withDefaults(),
 		held:        h,
@@ -216,11 +216,14 @@ func (s *Shard) Unload() Effects {
 	var fx Effects
 	for _, id := range sortedKeys(s.soft.groups) {
 		g := s.soft.groups[id]
-		s.held.add(-groupSize)
+		s.held.Add(-g.bytes())
 		for _, m := range g.members {
 			g.uncount(m)
 			m.answerJoin(joinError(ErrNotCoordinator, m.id), &fx)
 			m.answerSync(syncError(ErrNotCoordinator), &fx)
+		}
+		for _, p := range g.pending {
+			s.removePending(g, p)
 		}
 		g.state = Dead
 	}
@@ -267,7 +270,7 @@ func (s *Shard) group(now time.Time, id string) *classicGroup {
 	}
 	g := groupFromRecord(id, value, s.held)
 	s.soft.groups[id] = g
-	s.held.add(groupSize)
+	s.held.Add(g.bytes())
 	for _, m := range g.members {
 		s.restartSession(now, g, m)
 	}
@@ -279,13 +282,13 @@ func (s *Shard) group(now time.Time, id string) *classicGroup {
 
 // forget drops the soft state of a group. Nothing of it may be parked.
 func (s *Shard) forget(g *classicGroup) {
-	s.held.add(-groupSize)
+	s.held.Add(-g.bytes())
 	for _, m := range g.members {
 		g.uncount(m)
 		s.soft.timers.stop(&m.session)
 	}
 	for _, p := range g.pending {
-		s.soft.timers.stop(&p.expiry)
+		s.removePending(g, p)
 	}
 	s.soft.timers.stop(&g.joinTimer)
 	s.soft.timers.stop(&g.syncTimer)
@@ -303,6 +306,11 @@ func (c Config) ValidateJoin(req *kmsg.JoinGroupRequest) error {
 	session := millis(req.SessionTimeoutMillis)
 	if session < c.MinSessionTimeout || session > c.MaxSessionTimeout {
 		return ErrInvalidSessionTimeout
+	}
+	// Choosing a protocol takes time quadratic in their number, and the type outlives the group's members.
+	const maxProtocols, maxTypeLength = 32, 255
+	if len(req.Protocols) > maxProtocols || len(req.ProtocolType) > maxTypeLength {
+		return ErrInconsistentGroupProtocol
 	}
 	return nil
 }

@@ -1,12 +1,15 @@
 package replica
 
 import (
+	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
 )
 
 // ProducePartition is what a Produce request holds for one partition: one record batch.
@@ -93,10 +96,13 @@ func (d *DelayedProduce) Throttle() time.Duration { return d.throttle }
 func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	d := &DelayedProduce{done: closedChan, m: m, results: make([]ProduceResult, len(req.Partitions))}
 	o := log.AppendOptions{Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2}
-	epochsSynced := false
+	epochsSynced, recordErrors := false, record.MaxRecordErrors
 	for i := range req.Partitions {
 		size := len(req.Partitions[i].Records)
 		p, info := d.append(&req, i, o)
+		if err := d.results[i].Err; err != nil {
+			recordErrors -= limitRecordErrors(err, max(recordErrors, 1))
+		}
 		m.traffic.all.produced(&d.results[i], size, info.Duplicate)
 		if p != nil {
 			p.traffic.produced(&d.results[i], size, info.Duplicate)
@@ -277,4 +283,21 @@ func (d *DelayedProduce) expireLocked(count func()) {
 		count()
 		a.finish(ErrTimedOut)
 	}
+}
+
+// limitRecordErrors keeps at most limit of the per-record errors in err and returns their number. They can take a
+// hundred times the size of a compressed batch, so the partitions of a request share one limit.
+func limitRecordErrors(err error, limit int) int {
+	var records *[]record.RecordError
+	if invalid, ok := errors.AsType[*record.InvalidTimestampError](err); ok {
+		records = &invalid.Records
+	} else if invalid, ok := errors.AsType[*record.InvalidRecordError](err); ok {
+		records = &invalid.Records
+	} else {
+		return 0
+	}
+	if len(*records) > limit {
+		*records = slices.Clone((*records)[:limit])
+	}
+	return len(*records)
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 
@@ -38,7 +39,10 @@ func (s *Server) handleApiVersions(r *Request) Response {
 			resp.ErrorCode = kerr.InvalidRequest.Code
 			return Reply(resp)
 		}
-		r.conn.software, r.conn.softwareVersion = req.ClientSoftwareName, req.ClientSoftwareVersion
+		// Truncated copies: the connection keeps them outside any budget.
+		r.conn.software = fmt.Sprintf("%.255s", req.ClientSoftwareName)
+		r.conn.softwareVersion = fmt.Sprintf("%.255s", req.ClientSoftwareVersion)
+		r.conn.broker = wire.ClaimedBroker(req)
 		s.metrics.clientSoftware(req.ClientSoftwareName, req.ClientSoftwareVersion)
 	} else if r.conn.software == "" {
 		s.metrics.clientSoftware("unknown", "unknown") // older clients do not say

@@ -1,269 +1,231 @@
 package server
 
 import (
+	"cmp"
 	"container/list"
 	"context"
-	"fmt"
+	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
-
-	"github.com/stelelog/stele/internal/wire"
 )
 
-// DefaultRequestMemory is the memory, in bytes, that requests in flight may hold on a node when
-// queued.max.request.bytes is left at -1.
-const DefaultRequestMemory = 64 << 20
+// Upper bounds of the size classes of a budget, in bytes. The medium class covers a Produce request with one batch of
+// the default message.max.bytes.
+const (
+	smallClass  = 256 << 10
+	mediumClass = 4 << 20
+)
 
 const (
-	// smallRequest is the cost up to which a request draws on the part of the budget kept for small ones.
-	smallRequest = 256 << 10
-	// lookEvery is how often one that waits for memory looks at its client.
-	lookEvery = 50 * time.Millisecond
+	// pollInterval is how often a request that is queued for memory checks its connection and tries preemption.
+	pollInterval = 50 * time.Millisecond
+	// preemptAfter is how long a request other than a long poll may keep memory that other requests are queued for.
+	preemptAfter = 3 * time.Second
 )
 
-// Budget is the memory of a node that requests may hold: their bytes and what they decode to. It is
-// taken before a body is read. Waiters are served in the order they came, so that a large request is
-// not starved by many small ones; small ones have a quarter for themselves, so that large ones never stop
-// them. A part of that is for those that are here to their last byte, so that small ones which come slowly, or
-// never, do not stop them either. Safe for concurrent use.
-//
-// A request that may wait for long, for records or for other members of a group, must not keep others out
-// meanwhile: it gives its part back and is counted apart, by what it still holds.
-type Budget struct {
-	mu                  sync.Mutex
-	small, whole, large lane
+// A budget bounds the memory of one stage of request processing. It has a lane for each size class, so requests never
+// queue behind much larger ones. A nil budget is unlimited. It is safe for concurrent use.
+type budget struct{ small, medium, large lane }
 
-	total  int64
-	parked atomic.Int64
+// newBudget returns a budget whose lanes have the given capacities in bytes.
+func newBudget(small, medium, large int64) *budget {
+	return &budget{lane{capacity: small}, lane{capacity: medium}, lane{capacity: large}}
 }
 
+// grant returns an empty grant in the lane for size bytes.
+func (b *budget) grant(size int64) *grant {
+	switch {
+	case b == nil:
+		return nil
+	case size <= smallClass:
+		return &grant{lane: &b.small}
+	case size <= mediumClass:
+		return &grant{lane: &b.medium}
+	}
+	return &grant{lane: &b.large}
+}
+
+// used returns the bytes that are granted.
+func (b *budget) used() (n int64) {
+	for _, l := range []*lane{&b.small, &b.medium, &b.large} {
+		l.mu.Lock()
+		n += l.used
+		if l.overdraft != nil {
+			n += l.overdraft.held
+		}
+		l.mu.Unlock()
+	}
+	return n
+}
+
+// A lane gives free memory to the smallest queued request first. In addition, one grant at a time, the one that has
+// been queued longest, is served beyond the capacity. This overdraft admits requests larger than the lane, and prevents
+// both starvation and deadlock among growing grants.
 type lane struct {
-	capacity, used int64
-	waiting        list.List // of *waiter
+	capacity int64
+
+	mu            sync.Mutex // guards the fields below and those of the lane's grants
+	used          int64      // excludes the overdraft
+	overdraft     *grant
+	queue         []*grant  // oldest first
+	polls, others list.List // preemptible grants, oldest first
 }
 
-type waiter struct {
-	n     int64
-	ready chan struct{}
-	lane  *lane // where it stands, or what it was granted from
-	place *list.Element
+// A grant is the memory that one request holds in a lane. A nil grant is unlimited and never contended.
+type grant struct {
+	lane         *lane
+	held, wanted int64
+	ready        chan struct{} // closed when a queued grant is served
+	preemption   *list.Element // of *preemption, in polls or others
 }
 
-// Grant is a part of a budget; it is given back by Release. The zero Grant is empty.
-type Grant struct {
-	budget *Budget
-	lane   *lane
-	n      int64
-	alone  bool // it may take more than there is for large requests in all
+type preemption struct {
+	grant  *grant
+	from   time.Time
+	cancel func()
 }
 
-// TooCostlyError reports a request that may decode to more memory than the whole budget has.
-type TooCostlyError struct {
-	Key       int16
-	Size      int   // bytes of the request
-	Cost, Max int64 // bytes of memory
-}
-
-func (e *TooCostlyError) Error() string {
-	return fmt.Sprintf("request of API %d with %d bytes may take %d bytes of memory, more than the %d that queued.max.request.bytes leaves for one", e.Key, e.Size, e.Cost, e.Max)
-}
-
-// NewBudget returns a budget of total bytes; 0 or less means DefaultRequestMemory.
-func NewBudget(total int64) *Budget {
-	if total <= 0 {
-		total = DefaultRequestMemory
-	}
-	b := &Budget{total: total}
-	b.whole.capacity = max(total/16, smallRequest)
-	b.small.capacity = max(total/4-total/16, smallRequest)
-	b.large.capacity = max(total-total/4, smallRequest)
-	return b
-}
-
-// Take waits until n bytes are free and takes them. More than there is in all is granted when nothing
-// else is held: the caller has decided that the request is fit to be served alone. While it waits it calls look
-// now and then, if there is one: whole says that the request is here to its last byte, and an error ends the
-// wait. The error is look's or ctx's.
-func (b *Budget) Take(ctx context.Context, n int64, look func() (whole bool, err error)) (Grant, error) {
-	l := &b.large
-	if n <= smallRequest {
-		l = &b.small
-	}
-	g := Grant{budget: b, lane: l, n: min(n, l.capacity), alone: n > l.capacity}
-	b.mu.Lock()
-	w := &waiter{n: g.n, lane: l}
-	if l.enter(w) {
-		b.mu.Unlock()
-		return g, nil
-	}
-	b.mu.Unlock()
-	var tick <-chan time.Time
-	if look != nil {
-		ticker := time.NewTicker(lookEvery)
-		defer ticker.Stop()
-		tick = ticker.C
-	}
-	for {
-		if look != nil {
-			whole, err := look()
-			if err != nil {
-				b.leave(w)
-				return Grant{}, err
-			}
-			if whole && l == &b.small {
-				b.passSlowOnes(w)
-			}
-		}
-		select {
-		case <-w.ready:
-			g.lane = w.lane
-			return g, nil
-		case <-tick:
-		case <-ctx.Done():
-			b.leave(w)
-			return Grant{}, ctx.Err()
-		}
-	}
-}
-
-// enter takes what w wants, or else lets it stand in line; the budget is locked.
-func (l *lane) enter(w *waiter) bool {
-	w.lane = l
-	if l.waiting.Len() == 0 && l.used+w.n <= l.capacity {
-		l.used += w.n
+// try resizes the grant to n bytes if that needs no waiting.
+func (g *grant) try(n int64) bool {
+	if g == nil {
 		return true
 	}
-	if w.ready == nil {
-		w.ready = make(chan struct{})
-	}
-	w.place = l.waiting.PushBack(w)
-	return false
+	g.lane.mu.Lock()
+	defer g.lane.mu.Unlock()
+	return g.lane.resize(g, n)
 }
 
-// passSlowOnes moves a small one that waits, and is here to its last byte, to the lane of such.
-func (b *Budget) passSlowOnes(w *waiter) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	select {
-	case <-w.ready:
-		return
-	default:
+// take resizes the grant to n bytes, waiting if necessary. While it waits it calls check periodically. It returns
+// check's error or the cause of ctx's end; the grant must be released in any case.
+func (g *grant) take(ctx context.Context, n int64, check func() error) error {
+	if g == nil {
+		return nil
 	}
-	if w.lane == &b.whole {
-		return
+	l := g.lane
+	l.mu.Lock()
+	if l.resize(g, n) {
+		l.mu.Unlock()
+		return nil
 	}
-	w.lane.waiting.Remove(w.place)
-	w.lane.serve() // what stood behind us may fit
-	if b.whole.enter(w) {
-		close(w.ready)
-	}
-}
+	g.wanted, g.ready = n, make(chan struct{})
+	l.queue = append(l.queue, g)
+	l.mu.Unlock()
 
-// leave ends a wait, or gives back what it has just been granted.
-func (b *Budget) leave(w *waiter) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	select {
-	case <-w.ready:
-		w.lane.used -= w.n
-	default:
-		w.lane.waiting.Remove(w.place)
-	}
-	w.lane.serve() // what stood behind us may fit
-}
-
-// serve grants what fits, in order; the budget is locked.
-func (l *lane) serve() {
-	for front := l.waiting.Front(); front != nil; front = l.waiting.Front() {
-		w := front.Value.(*waiter)
-		if l.used+w.n > l.capacity {
-			return
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	var err error
+	for err == nil {
+		l.preempt(n)
+		select {
+		case <-g.ready:
+			return nil
+		case <-ticker.C:
+			err = check()
+		case <-ctx.Done():
+			err = context.Cause(ctx)
 		}
-		l.used += w.n
-		l.waiting.Remove(front)
-		close(w.ready)
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.dequeue(g)
+	return err
 }
 
-// Release gives the grant back; a second call does nothing.
-func (g *Grant) Release() {
-	if g.budget == nil {
+// shrink reduces the grant to at most n bytes.
+func (g *grant) shrink(n int64) {
+	if g == nil {
 		return
 	}
-	g.budget.mu.Lock()
-	g.lane.used -= g.n
-	g.lane.serve()
-	g.budget.mu.Unlock()
-	*g = Grant{}
+	l := g.lane
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n == 0 && g.preemption != nil {
+		l.polls.Remove(g.preemption) // a list ignores elements of other lists
+		l.others.Remove(g.preemption)
+	}
+	n = min(n, g.held)
+	switch {
+	case l.overdraft != g:
+		l.used -= g.held - n
+	case l.used+n <= l.capacity:
+		l.overdraft, l.used = nil, l.used+n
+	}
+	g.held = n
+	l.serve()
 }
 
-// Contended reports whether others wait for what this grant holds.
-func (g *Grant) Contended() bool {
-	if g.budget == nil {
+// release returns all of the grant. It may be called more than once.
+func (g *grant) release() { g.shrink(0) }
+
+// contended reports whether requests are queued in the grant's lane.
+func (g *grant) contended() bool {
+	if g == nil {
 		return false
 	}
-	g.budget.mu.Lock()
-	defer g.budget.mu.Unlock()
-	return g.lane.waiting.Len() > 0
+	g.lane.mu.Lock()
+	defer g.lane.mu.Unlock()
+	return len(g.lane.queue) > 0
 }
 
-// park counts n bytes of a request that begins to wait. It reports false, and counts nothing, when those that
-// wait hold as much as the whole budget already.
-func (b *Budget) park(n int64) bool {
-	if b.parked.Add(n) > b.total {
-		b.parked.Add(-n)
+// preemptible lets queued requests call cancel, which must not block and must lead to the grant's release. A long poll
+// can be preempted at once, because it may respond early; any other request only after preemptAfter.
+func (g *grant) preemptible(longPoll bool, cancel func()) {
+	l := g.lane
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if longPoll {
+		g.preemption = l.polls.PushBack(&preemption{grant: g, cancel: cancel})
+	} else {
+		g.preemption = l.others.PushBack(&preemption{g, time.Now().Add(preemptAfter), cancel})
+	}
+}
+
+// preempt cancels requests that hold up to n bytes in total, long polls first.
+func (l *lane) preempt(n int64) {
+	now := time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, holders := range []*list.List{&l.polls, &l.others} {
+		for n > 0 && holders.Len() > 0 && holders.Front().Value.(*preemption).from.Before(now) {
+			p := holders.Remove(holders.Front()).(*preemption)
+			p.cancel()
+			n -= p.grant.held
+		}
+	}
+}
+
+// resize sets g to n bytes, from the capacity or as the overdraft, and reports whether it could. The lane is locked.
+func (l *lane) resize(g *grant, n int64) bool {
+	switch {
+	case l.overdraft == g:
+	case l.used+n-g.held <= l.capacity:
+		l.used += n - g.held
+	case l.overdraft == nil:
+		l.overdraft, l.used = g, l.used-g.held
+	default:
 		return false
 	}
+	g.held = n
 	return true
 }
 
-func (b *Budget) unpark(n int64) { b.parked.Add(-n) }
-
-// Used is the memory taken at this moment, in bytes.
-func (b *Budget) Used() int64 {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.small.used + b.whole.used + b.large.used + b.parked.Load()
+// serve restores the invariant that grants are queued only while the overdraft is taken. The lane is locked.
+func (l *lane) serve() {
+	for len(l.queue) > 0 {
+		g := l.queue[0]
+		if l.overdraft != nil {
+			g = slices.MinFunc(l.queue, func(a, b *grant) int { return cmp.Compare(a.wanted-a.held, b.wanted-b.held) })
+		}
+		if !l.resize(g, g.wanted) {
+			return
+		}
+		l.dequeue(g)
+		close(g.ready)
+	}
 }
 
-// Bytes of memory that each byte of a request may decode to. Produce keeps its records in the frame;
-// Fetch has a decoder of ours. For what kmsg decodes the worst is a small element with a small unknown
-// tagged field, for which it makes a map: hundreds of bytes for five, much the same in every API.
-// SyncGroup is large for good reason, and has its tagged fields looked at first.
-const (
-	fetchAmplification     = 24
-	syncGroupAmplification = 18
-	kmsgAmplification      = 110
-	// emptyProduce is for the partitions without records that a Produce request may name beside its share by
-	// size, which is at most its size again.
-	emptyProduce = 100 << 10
-	// quorumPeerMessages is for the slices of a QuorumPeer request, whose messages stay in the frame.
-	quorumPeerMessages = wire.MaxQuorumPeerMessages * 32
-)
-
-// cost estimates the memory that a request of size bytes will hold, from its API alone. It returns
-// *TooCostlyError for one that could take more than twice the part for large requests; one that could
-// take more than the part for large requests is served alone. The estimate is the worst that bytes can do,
-// so honest requests of that size take a tenth of it. A Produce request is never refused
-// here: socket.request.max.bytes bounds it, and a large one is served when it can be served alone. So is one by which
-// controllers replicate the metadata log: refused once, it would be sent again for ever.
-func (b *Budget) cost(key int16, size int) (int64, error) {
-	held := int64(wire.BufferSize(size))
-	switch key {
-	case wire.KeyProduce:
-		return held + int64(size) + min(int64(size)*24, emptyProduce), nil
-	case wire.KeyQuorumPeer:
-		return held + int64(size) + quorumPeerMessages, nil // raft's entries are copied out of the frame
-	case wire.KeyFetch:
-		held += int64(size) * fetchAmplification
-	case keySyncGroup:
-		held += int64(size) * syncGroupAmplification
-	default:
-		held += int64(size) * kmsgAmplification
+func (l *lane) dequeue(g *grant) {
+	if i := slices.Index(l.queue, g); i >= 0 {
+		l.queue = slices.Delete(l.queue, i, i+1)
 	}
-	if most := 2 * b.large.capacity; held > most {
-		return 0, &TooCostlyError{Key: key, Size: size, Cost: held, Max: most}
-	}
-	return held, nil
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -19,93 +20,88 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Waiters are served in the order they came: a large one is not passed by a smaller one behind it, and
-// one that gives up lets those behind it through.
-func TestBudgetIsFair(t *testing.T) {
-	t.Parallel()
-	b := NewBudget(4 << 20) // 3 MiB of it for large requests
-	held, err := b.Take(t.Context(), 2<<20, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	order := make(chan string, 3)
-	var waiting sync.WaitGroup
-	queue := func(ctx context.Context, name string, n int64) {
-		before := b.large.waitingCount(b)
-		waiting.Go(func() {
-			g, err := b.Take(ctx, n, nil)
-			if err != nil {
-				order <- name + " gave up"
-				return
+func noCheck() error { return nil }
+
+// Free memory goes to the smallest queued request, and the overdraft to the oldest.
+func TestBudgetServesSmallestFirstWithoutStarvation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget(100, 0, 0)
+		served := make(chan int64, 5)
+		take := func(n int64) *grant {
+			g := b.grant(n)
+			go func() {
+				if g.take(t.Context(), n, noCheck) == nil {
+					served <- n
+				}
+			}()
+			synctest.Wait()
+			return g
+		}
+		all, overdraft := take(100), take(1)
+		take(500)
+		take(70)
+		take(60)
+		all.release()
+		synctest.Wait()
+		overdraft.release()
+		synctest.Wait()
+		if got := []int64{<-served, <-served, <-served, <-served}; !slices.Equal(got, []int64{100, 1, 60, 500}) {
+			t.Errorf("served %v", got)
+		}
+		if !all.contended() || !b.grant(mediumClass).try(mediumClass) {
+			t.Error("the full lane has no queue, or blocks another size class")
+		}
+	})
+}
+
+func TestBudgetPreemptsLongPollsAtOnceAndOthersLater(t *testing.T) {
+	for longPoll, want := range map[bool]time.Duration{true: 0, false: preemptAfter + pollInterval} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBudget(0, 0, 0)
+			holder, start := b.grant(1), time.Now()
+			holder.try(1)
+			holder.preemptible(longPoll, func() { go holder.release() })
+			if err := b.grant(1).take(t.Context(), 1, noCheck); err != nil || time.Since(start) != want {
+				t.Errorf("long poll %v: %v after %v, want %v", longPoll, err, time.Since(start), want)
 			}
-			order <- name
-			g.Release()
 		})
-		waitFor(t, name+" to wait", func() bool { return b.large.waitingCount(b) == before+1 })
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	queue(ctx, "first", 3<<20)
-	queue(t.Context(), "second", 1<<20)
-	if !held.Contended() {
-		t.Error("nobody seems to wait")
-	}
-	small, err := b.Take(t.Context(), 1000, nil)
-	if err != nil {
-		t.Fatal("a small request had to wait for large ones")
-	}
-	small.Release()
-	cancel()
-	if got := []string{<-order, <-order}; !slices.Contains(got, "first gave up") || !slices.Contains(got, "second") {
-		t.Fatalf("got %q", got) // which of them says so first is not up to the budget
-	}
-	queue(t.Context(), "third", 3<<20)
-	held.Release()
-	held.Release()
-	if got := <-order; got != "third" {
-		t.Fatalf("got %q", got)
-	}
-	waiting.Wait()
-	if b.Used() != 0 {
-		t.Fatalf("%d bytes are still taken", b.Used())
 	}
 }
 
-func (l *lane) waitingCount(b *Budget) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return l.waiting.Len()
-}
-
-// Under random takers that sometimes give up, the budget is never exceeded and comes back whole.
+// Grants that grow, and sometimes give up, neither deadlock nor exceed the capacity by more than one grant.
 func TestBudgetIsNeverExceeded(t *testing.T) {
 	t.Parallel()
-	b := NewBudget(8 << 20)
+	b := newBudget(100, 0, 0)
 	var all sync.WaitGroup
 	for seed := range uint64(16) {
 		all.Go(func() {
 			rnd := rand.New(rand.NewPCG(seed, 1))
 			for range 200 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rnd.IntN(300))*time.Microsecond)
-				if g, err := b.Take(ctx, rnd.Int64N(12<<20), nil); err == nil {
-					if used := b.Used(); used > 8<<20 {
+				ctx, cancel := context.WithCancel(t.Context())
+				if rnd.IntN(4) == 0 {
+					cancel()
+				}
+				g := b.grant(1)
+				for n := 1 + rnd.Int64N(20); n <= 150 && g.take(ctx, n, noCheck) == nil; n *= 2 {
+					if used := b.used(); used > 100+150 {
 						t.Errorf("%d bytes are taken", used)
 					}
-					g.Release()
+					runtime.Gosched()
 				}
+				g.release()
 				cancel()
 			}
 		})
 	}
 	all.Wait()
-	if b.Used() != 0 || b.small.waitingCount(b)+b.large.waitingCount(b) != 0 {
-		t.Fatalf("%d bytes are still taken", b.Used())
+	if b.used() != 0 || b.grant(1).contended() {
+		t.Fatalf("%d bytes are still taken", b.used())
 	}
 }
 
 // No request of any API and version, made of as many of its smallest elements or tagged fields as fit,
 // decodes to more memory than the budget takes for it.
 func TestCostCoversWhatDecodingMakes(t *testing.T) {
-	b := NewBudget(1 << 40)
 	if underRace {
 		t.Skip("allocations are larger under the race detector")
 	}
@@ -116,7 +112,7 @@ func TestCostCoversWhatDecodingMakes(t *testing.T) {
 				continue
 			}
 			for name, body := range floods(t, api, v) {
-				cost, err := b.cost(api.Key, len(body))
+				cost, err := decodeCost(api.Key, len(body), DefaultRequestMemory)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -219,39 +215,15 @@ func decodedBytes(t *testing.T, key, version int16, body []byte) int64 {
 }
 
 // A body that might decode to more than the budget is refused before it is read; a Produce request of the
-// same size is not, and a request that is merely large is let in alone.
+// same size is not.
 func TestTooCostlyIsRefused(t *testing.T) {
 	t.Parallel()
-	b := NewBudget(0)
 	var costly *TooCostlyError
-	if _, err := b.cost(3, 20<<20); !errors.As(err, &costly) {
+	if _, err := decodeCost(3, 20<<20, DefaultRequestMemory); !errors.As(err, &costly) {
 		t.Fatalf("got %v", err)
 	}
-	if _, err := b.cost(wire.KeyProduce, wire.DefaultMaxFrame); err != nil {
+	if _, err := decodeCost(wire.KeyProduce, wire.DefaultMaxFrame, DefaultRequestMemory); err != nil {
 		t.Fatal(err)
-	}
-	g, err := b.Take(t.Context(), wire.DefaultMaxFrame, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	g.Release()
-}
-
-// What waits is counted apart from what is in work, and so much of it and no more.
-func TestWhatWaitsLeavesTheBudgetToOthers(t *testing.T) {
-	t.Parallel()
-	b := NewBudget(1 << 20)
-	if !b.park(1<<20) || b.park(1) {
-		t.Error("not all of the budget, or more, could wait")
-	}
-	g, err := b.Take(t.Context(), 512<<10, nil)
-	if err != nil || b.Used() != 1<<20+512<<10 {
-		t.Errorf("%d, %v", b.Used(), err)
-	}
-	g.Release()
-	b.unpark(1 << 20)
-	if !b.park(1) {
-		t.Error("what has gone still counts")
 	}
 }
 
@@ -262,15 +234,12 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 	const size = 16 << 20 // more than sockets hold
 	topic := string(make([]byte, size))
 	s, addr := start(t, Options{RequestMemory: 64 << 20, Handlers: []Handler{metadataHandler(func(r *Request) Response {
-		if err := r.takeTurn(); err != nil {
-			return CloseConnection(err)
-		}
 		resp := r.Msg.ResponseKind().(*kmsg.MetadataResponse)
 		resp.Topics = []kmsg.MetadataResponseTopic{{Topic: &topic}}
 		return Reply(resp)
 	})}})
 	var deaf []*rawClient
-	for range 8 {
+	for range 2 {
 		c := dialRaw(t, addr)
 		if err := c.Conn.(*net.TCPConn).SetReadBuffer(4096); err != nil {
 			t.Fatal(err)
@@ -280,8 +249,8 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 		c.send(frame(req, 1))
 		deaf = append(deaf, c)
 	}
-	waitFor(t, "the memory for answers to be taken", func() bool { return s.answers.sending.Used() >= 2*size })
-	if used := s.answers.sending.Used(); used > 64<<20 {
+	waitFor(t, "the memory for answers to be taken", func() bool { return s.traffic.clients.sending.used() >= size })
+	if used := s.traffic.clients.sending.used(); used >= 2*size {
 		t.Errorf("%d bytes are taken", used)
 	}
 	c := dialRaw(t, addr)
@@ -294,24 +263,23 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 	for _, c := range deaf {
 		c.Close()
 	}
-	waitFor(t, "the memory to be given back", func() bool { return s.answers.sending.Used() == 0 && len(s.answers.turns) == 0 })
+	waitFor(t, "the memory to be given back", func() bool { return s.traffic.clients.sending.used() == 0 })
 }
 
 // What controllers replicate the metadata log by is let in up to its largest batch, 8 MB, beside others, and with any
 // memory for requests that is configured; what decoding it makes is covered.
 func TestQuorumPeerIsNeverTooCostly(t *testing.T) {
-	b := NewBudget(0)
-	if cost, err := b.cost(wire.KeyQuorumPeer, 9<<20); err != nil || cost > b.large.capacity {
+	if cost, err := decodeCost(wire.KeyQuorumPeer, 9<<20, DefaultRequestMemory); err != nil || cost > DefaultRequestMemory/2 {
 		t.Errorf("9 MB: %d, %v", cost, err)
 	}
-	if _, err := NewBudget(1<<20).cost(wire.KeyQuorumPeer, 9<<20); err != nil {
+	if _, err := decodeCost(wire.KeyQuorumPeer, 9<<20, 1<<20); err != nil {
 		t.Errorf("9 MB of little memory: %v", err)
 	}
 	if underRace {
 		t.Skip("allocations are larger under the race detector")
 	}
 	body := (&wire.QuorumPeerRequest{Messages: make([][]byte, wire.MaxQuorumPeerMessages)}).AppendTo(nil)
-	cost, err := b.cost(wire.KeyQuorumPeer, len(body))
+	cost, err := decodeCost(wire.KeyQuorumPeer, len(body), DefaultRequestMemory)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -64,6 +64,9 @@ func (v configView) describe(r *Request, req *kmsg.DescribeConfigsRequest) *kmsg
 				out.Configs = append(out.Configs, describedConfig(entry, req))
 			}
 		}
+		if !r.reserve(&out) {
+			return resp
+		}
 		resp.Resources = append(resp.Resources, out)
 	}
 	return resp

@@ -7,11 +7,10 @@ import (
 	"io"
 	"net"
 	"os"
-	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -21,8 +20,6 @@ const (
 	peekBytes = wire.FrameSizeBytes + 8
 	// firstBytes must have come before a large request may hold memory: a claim alone gets none.
 	firstBytes = 4096
-	// bodyStall is how long a body may make no progress while others wait for its memory.
-	bodyStall = 2 * time.Second
 	// halfCloseGrace is how long a client that has closed its sending side is still answered.
 	halfCloseGrace = 5 * time.Second
 	// deadlineSlack is how much earlier than meant a deadline may strike, as a part of it: to set one anew for every
@@ -36,7 +33,6 @@ var (
 	errPeerClosed = errors.New("closed by the client")
 	errPeerReset  = errors.New("reset by the client")
 	errIdle       = errors.New("idle for too long")
-	errStalled    = errors.New("request body made no progress while others waited for its memory")
 	errShutdown   = errors.New("server is shutting down")
 )
 
@@ -58,7 +54,11 @@ type conn struct {
 	readUntil  time.Time // the read deadline, as the reader has set it
 	writeUntil time.Time // the write deadline, of whoever writes
 
-	software, softwareVersion string // set by the answerer in ApiVersions, when nothing else is in flight
+	software, softwareVersion string               // set by the answerer in ApiVersions, when nothing else is in flight
+	broker                    *wire.BrokerIdentity // set in the same way; unverified
+
+	allowanceUsed           atomic.Int64 // bytes of requestAllowance
+	bytesRead, bytesWritten atomic.Int64 // for enforceRate
 
 	ctx      context.Context // ends when the connection is dead
 	kill     context.CancelCauseFunc
@@ -141,11 +141,7 @@ func (c *conn) read() error {
 		if err := c.await(key == wire.KeyProduce); err != nil {
 			return err
 		}
-		cost, err := c.srv.budget.cost(key, size)
-		if err != nil {
-			return err
-		}
-		r, err := c.receive(size, cost)
+		r, err := c.receive(key, size)
 		if err != nil {
 			return err
 		}
@@ -155,7 +151,7 @@ func (c *conn) read() error {
 				continue
 			}
 			if err := c.flush(); err != nil {
-				r.ReleaseBody()
+				r.done()
 				return err
 			}
 		}
@@ -181,7 +177,7 @@ func (c *conn) answerHere(r *Request) bool {
 			return false
 		}
 	}
-	if r.resp.closing != nil || r.resp.segments != nil || r.resp.mute > 0 {
+	if r.resp.closing != nil || r.resp.segments != nil || r.resp.mute > 0 || r.resp.size > responseAllowance {
 		return false
 	}
 	if r.resp.msg != nil {
@@ -191,7 +187,7 @@ func (c *conn) answerHere(r *Request) bool {
 	if r.resp.release != nil {
 		r.resp.release()
 	}
-	r.ReleaseBody()
+	r.done()
 	c.left(0)
 	return true
 }
@@ -317,9 +313,8 @@ func (c *conn) await(produce bool) error {
 		case <-c.progress:
 		case <-unmuted:
 		case <-ticker.C:
-			if peerGone(c.nc) {
-				c.srv.peerClosed(c)
-				return errPeerReset
+			if err := c.checkPeer(); err != nil {
+				return err
 			}
 		case <-c.ctx.Done():
 			return context.Cause(c.ctx)
@@ -370,124 +365,6 @@ func (c *conn) wake() {
 	}
 }
 
-// receive takes the memory for a request, then its bytes, and decodes them. On an error nothing is held
-// and nothing has been done.
-func (c *conn) receive(size int, cost int64) (*Request, error) {
-	if size > firstBytes {
-		if err := c.peekFirst(); err != nil {
-			return nil, err
-		}
-	}
-	grant, err := c.takeMemory(size, cost)
-	if err != nil {
-		return nil, err
-	}
-	_, _ = c.r.Discard(wire.FrameSizeBytes) // they have been peeked at
-	body, err := wire.ReadBody(&bodyReader{c: c, grant: &grant}, size)
-	if err != nil {
-		grant.Release()
-		return nil, err
-	}
-	r := &Request{
-		Received: time.Now(), Size: size, Principal: security.Anonymous, Listener: c.ln.name, Scope: c.ln.scope,
-		ClientAddr: c.ip, ConnID: c.id, conn: c, body: body, grant: grant,
-	}
-	c.mu.Lock()
-	c.held += size
-	c.mu.Unlock()
-	if grant.alone {
-		runtime.GC() // what was given back is still garbage, and this may be as much again
-	}
-	h, rest, err := wire.DecodeRequestHeader(body.B, &c.names)
-	if err == nil {
-		r.Key, r.Version, r.CorrelationID, r.ClientID = h.Key, h.Version, h.CorrelationID, h.ClientID
-		r.SoftwareName, r.SoftwareVersion = c.software, c.softwareVersion
-		if c.ln.handlers.supports(h.Key, h.Version) {
-			err = c.decode(r, rest)
-		}
-	}
-	if err != nil {
-		r.ReleaseBody()
-		return nil, err
-	}
-	return r, nil
-}
-
-// takeMemory waits for the memory of a request, as long as its client is there.
-func (c *conn) takeMemory(size int, cost int64) (Grant, error) {
-	var checked time.Time
-	grant, err := c.srv.budget.Take(c.ctx, cost, func() (whole bool, err error) {
-		if now := time.Now(); now.Sub(checked) >= peerCheck {
-			checked = now
-			if peerGone(c.nc) {
-				c.srv.peerClosed(c)
-				return false, errPeerReset
-			}
-		}
-		return c.r.Buffered()+unread(c.nc) >= wire.FrameSizeBytes+size, nil
-	})
-	if c.ctx.Err() != nil && err != nil {
-		err = context.Cause(c.ctx)
-	}
-	return grant, err
-}
-
-// peekFirst waits until the first bytes of a large body are there.
-func (c *conn) peekFirst() error {
-	now := time.Now()
-	if c.r.Buffered() < firstBytes && c.readBy(now, now.Add(c.srv.opts.MaxIdle), c.srv.opts.MaxIdle) && c.handling.Err() != nil {
-		return context.Cause(c.handling) // the deadline that drain set may just have been overwritten
-	}
-	_, err := c.r.Peek(firstBytes)
-	if errors.Is(err, io.EOF) {
-		c.srv.peerClosed(c)
-		return errPeerClosed
-	}
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		if c.handling.Err() != nil {
-			return context.Cause(c.handling)
-		}
-		return errIdle
-	}
-	return err
-}
-
-// bodyReader reads a body that may come slowly, but not while others wait for the memory it holds.
-type bodyReader struct {
-	c     *conn
-	grant *Grant
-}
-
-func (b *bodyReader) Read(p []byte) (int, error) {
-	if b.c.r.Buffered() > 0 {
-		return b.c.r.Read(p) // it is here: no clock and no deadline for a small request
-	}
-	since := time.Now()
-	for {
-		// A request that has not come whole has not begun: a server that drains does not wait for it.
-		if err := b.c.handling.Err(); err != nil {
-			return 0, context.Cause(b.c.handling)
-		}
-		now, stall := time.Now(), min(bodyStall, b.c.srv.opts.MaxIdle)
-		if b.c.readBy(now, now.Add(stall), stall) && b.c.handling.Err() != nil {
-			continue // the deadline that drain set may just have been overwritten
-		}
-		n, err := b.c.r.Read(p)
-		if n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
-			if errors.Is(err, io.EOF) {
-				b.c.srv.peerClosed(b.c)
-			}
-			return n, err
-		}
-		if b.grant.Contended() {
-			return 0, errStalled
-		}
-		if time.Since(since) >= b.c.srv.opts.MaxIdle {
-			return 0, errIdle
-		}
-	}
-}
-
 // answer runs and answers requests in order until the queue is closed. After a failed write, or when the
 // client has gone, what is left is only let go.
 func (c *conn) answer() {
@@ -510,7 +387,8 @@ func (c *conn) answerOne(r *Request) error {
 	if !r.ran {
 		if !c.ln.handlers.supports(r.Key, r.Version) {
 			// Only ApiVersions gets here: its answer says which versions there are.
-			return c.write(r, Reply(unsupportedApiVersions(c.ln.handlers)))
+			r.resp = Reply(unsupportedApiVersions(c.ln.handlers))
+			return c.write(r)
 		}
 		r.resp = c.run(r)
 	}
@@ -525,7 +403,7 @@ func (c *conn) answerOne(r *Request) error {
 	if r.resp.closing != nil {
 		return r.resp.closing
 	}
-	return c.write(r, r.resp)
+	return c.write(r)
 }
 
 // finished is what an answer has become now that nothing more is to be waited for.

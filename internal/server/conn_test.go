@@ -281,7 +281,7 @@ func TestHalfARequestDoesNothing(t *testing.T) {
 		c.Close()
 		<-closed
 	}
-	waitFor(t, "connections to end", func() bool { return s.Connections() == 0 && s.budget.Used() == 0 })
+	waitFor(t, "connections to end", func() bool { return s.Connections() == 0 && s.traffic.used() == 0 })
 	if ran.Load() {
 		t.Fatal("a handler ran on half a request")
 	}
@@ -363,7 +363,7 @@ func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 			c.Close()
 			other.send(frame(metadataRequest(), 7))
 			other.wantAnswer(7)
-			if used := s.budget.Used(); used > 1<<20 {
+			if used := s.traffic.used(); used > 1<<20 {
 				t.Fatalf("%s: %d bytes of memory are taken", name, used)
 			}
 		}
@@ -679,7 +679,7 @@ func FuzzConnection(f *testing.F) {
 		_ = c.Conn.(*net.TCPConn).CloseWrite()
 		_, _ = io.Copy(io.Discard, c.r)
 		c.Close()
-		waitFor(t, "the memory to be given back", func() bool { return s.budget.Used() == 0 })
+		waitFor(t, "the memory to be given back", func() bool { return s.traffic.used() == 0 })
 		if n := s.Stats().Panics; n != 0 {
 			t.Fatalf("%d handlers panicked", n)
 		}

@@ -87,6 +87,9 @@ func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDes
 				out.ErrorMessage = kmsg.StringPtr("Group " + id + " not found.")
 			}
 		}
+		if !r.reserve(&out) {
+			return resp
+		}
 		resp.Groups = append(resp.Groups, out)
 	}
 	return resp

@@ -133,7 +133,6 @@ var clusterHandlers = map[int16]controllerHandler{
 // Handlers are the APIs of a controller listener.
 func (a *ControllerAPI) Handlers() []Handler {
 	handlers := []Handler{
-		a.on(wire.KeyFetch, (*ControllerAPI).fetchMetadata),
 		a.on(int16(kmsg.DescribeCluster), func(a *ControllerAPI, r *Request) Response { return Reply(a.describeCluster(r)) }),
 		a.on(int16(kmsg.DescribeACLs), (*ControllerAPI).describeACLs),
 		a.on(int16(kmsg.DescribeUserSCRAMCredentials), func(a *ControllerAPI, r *Request) Response { return a.answer(r, (*ControllerAPI).describeScram) }),
@@ -142,6 +141,10 @@ func (a *ControllerAPI) Handlers() []Handler {
 			return Reply(a.describeConfigs(r, r.Msg.(*kmsg.DescribeConfigsRequest)))
 		}),
 	}
+	for i := range handlers {
+		handlers[i] = describing(handlers[i])
+	}
+	handlers = append(handlers, a.on(wire.KeyFetch, (*ControllerAPI).fetchMetadata))
 	for key, handle := range forwardableHandlers {
 		handlers = append(handlers, a.on(key, func(a *ControllerAPI, r *Request) Response { return a.answer(r, handle) }))
 	}
@@ -252,9 +255,10 @@ func (a *ControllerAPI) fetchMetadata(r *Request) Response {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return Reply(resp)
 	}
-	if req.MaxWaitMillis > 0 && !r.Park(fetchParked) {
-		req.MaxWaitMillis = 0
+	if err := r.hold(fetchCost(r), true); err != nil {
+		return CloseConnection(err)
 	}
+	r.ReleaseBody()
 	return Reply(a.host.Fetch(r.Context(), req, r.Listener))
 }
 

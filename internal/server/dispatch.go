@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"runtime"
 	"runtime/debug"
 	"time"
 
@@ -50,17 +49,28 @@ type Request struct {
 	Fetch   *kmsg.FetchRequest
 	Msg     kmsg.Request
 
-	conn   *conn
-	body   *wire.Buffer
-	grant  Grant
-	parked int64 // bytes, of the budget's
-	turn   bool  // to make a large answer
-	resp   Response
-	ran    bool // Handle has been called already
+	conn *conn
+	body *wire.Buffer
+	resp Response
+	ran  bool // Handle has been called already
+
+	ctx    context.Context // of a long poll that can be preempted, otherwise nil
+	cancel context.CancelFunc
+
+	budgets                                *budgets
+	receiving, admitted, handling, sending *grant        // admitted is from the appending or the decoding budget
+	allowance                              int64         // bytes of the connection's requestAllowance
+	reserved, responseSize                 int64         // bytes granted for the response, and charged so far
+	builders                               chan struct{} // the semaphore of describing, while it is held
 }
 
-// Context ends when the client has gone, or the server wants parked requests to come to an end.
-func (r *Request) Context() context.Context { return r.conn.handling }
+// Context ends when the client disconnects, the server shuts down, or the request is preempted.
+func (r *Request) Context() context.Context {
+	if r.ctx != nil {
+		return r.ctx
+	}
+	return r.conn.handling
+}
 
 // Authorize asks the authorizer on behalf of the client.
 func (r *Request) Authorize(op security.Operation, resource security.Resource) bool {
@@ -73,6 +83,7 @@ func (r *Request) Authorize(op security.Operation, resource security.Resource) b
 // ReleaseBody gives the bytes of the request back before its answer is due: a Produce request that
 // waits for replication needs its records no more. Produce's records must not be touched afterwards.
 func (r *Request) ReleaseBody() {
+	defer r.releaseAdmission()
 	if r.body == nil {
 		return
 	}
@@ -83,38 +94,22 @@ func (r *Request) ReleaseBody() {
 		r.body.Release()
 	}
 	r.body = nil
-	if r.grant.alone && r.Msg != nil {
-		r.Msg, r.resp = nil, Response{}
-		runtime.GC() // the next one is let in when this one's memory is free, not only unused
-	}
-	r.grant.Release()
 }
 
-// Park is ReleaseBody for a request that is about to wait, for as long as it says, and holds n bytes
-// meanwhile. It reports false when so many requests wait that this one must not: nothing is given back then.
-// It is called at most once.
-func (r *Request) Park(n int64) bool {
-	if !r.conn.srv.budget.park(n) {
-		return false
-	}
-	r.parked = n
-	r.ReleaseBody()
-	return true
-}
-
-// done lets go of all that the request has held.
+// done releases everything that the request holds.
 func (r *Request) done() {
-	r.ReleaseBody()
-	r.endTurn()
-	if r.parked > 0 {
-		r.conn.srv.budget.unpark(r.parked)
-		r.parked = 0
+	r.releaseRequest()
+	r.leaveBuilders()
+	r.sending.release()
+	if r.cancel != nil {
+		r.cancel()
 	}
 }
 
 // Response is what becomes of a request; make one with Reply and its kin.
 type Response struct {
 	msg      kmsg.Response
+	size     int64 // upper estimate of msg in bytes; 0 if it has not been measured
 	segments *wire.Segments
 	release  func()
 	done     <-chan struct{}
@@ -245,7 +240,8 @@ func logLevel(err error) slog.Level {
 	var frame *wire.FrameSizeError
 	var costly *TooCostlyError
 	switch {
-	case errors.As(err, &costly), errors.As(err, &frame), errors.Is(err, wire.ErrMalformed):
+	case errors.As(err, &costly), errors.As(err, &frame), errors.Is(err, wire.ErrMalformed),
+		errors.Is(err, errTooSlow), errors.Is(err, errPreempted):
 		return slog.LevelWarn
 	case errors.As(err, &unsupported):
 		return slog.LevelInfo

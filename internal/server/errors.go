@@ -88,6 +88,7 @@ var sentinels = []struct {
 	{txn.ErrInvalidTxnState, kerr.InvalidTxnState},
 	{txn.ErrNoProducerID, kerr.CoordinatorLoadInProgress}, // retriable: the controller did not answer in time
 	{txn.ErrProducerFenced, kerr.ProducerFenced},
+	{txn.ErrTooManyIDs, kerr.PolicyViolation},
 	{txn.ErrTransactionAbortable, kerr.TransactionAbortable},
 	{txn.ErrTransactionalIDNotFound, kerr.TransactionalIDNotFound},
 	{broker.ErrTxnNetwork, kerr.NetworkException},

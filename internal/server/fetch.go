@@ -14,11 +14,14 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// What a Fetch that waits for records holds, about, in bytes.
-const (
-	fetchParked          = 2 << 10
-	fetchParkedPartition = 512
-)
+// fetchCost estimates the memory in bytes of a Fetch in progress, without the partitions that its session adds.
+func fetchCost(r *Request) int64 {
+	entries := len(r.Fetch.ForgottenTopics)
+	for i := range r.Fetch.Topics {
+		entries += max(1, len(r.Fetch.Topics[i].Partitions))
+	}
+	return int64(requestCost + r.Size + entries*partitionCost)
+}
 
 // handleFetch reads records for one Fetch. They stay in their files until the answer
 // is on the socket.
@@ -28,12 +31,29 @@ const (
 // v15 replica state. v16 leaders' addresses (KIP-951).
 func (a *brokerAPI) handleFetch(r *Request) Response {
 	req := r.Fetch
+	sessions := a.sessions
+	if r.fromBroker() {
+		sessions = a.brokerSessions
+	}
+	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*partitionCost
+	if err := r.hold(cost, true); err != nil {
+		return CloseConnection(err)
+	}
+	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
-	if session, err := a.sessions.begin(req); err != nil {
+	if session, err := sessions.begin(req); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
 	} else {
 		release = a.fetch(r, req, resp, session)
+	}
+	// The read results, about half of the cost, stay in memory until the response is sent.
+	if !r.trySending(cost/2 + int64(resp.BufferSize())) {
+		resp.NoCopy = true
+		if err := r.awaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+			release()
+			return CloseConnection(err)
+		}
 	}
 	frame, err := resp.Append(r.CorrelationID)
 	if err != nil {
@@ -53,9 +73,6 @@ func (a *brokerAPI) fetch(r *Request, req *kmsg.FetchRequest, resp *wire.FetchRe
 	}
 	if len(refused) > 0 {
 		query.MaxWait = 0 // an error is news: it does not wait for records of others
-	}
-	if query.MaxWait > 0 && !r.Park(fetchParked+int64(len(session.targets))*fetchParkedPartition) {
-		query.MaxWait = 0 // it may answer with less than was asked for at any time
 	}
 	result := a.Replicas.Fetch(r.Context(), query)
 	a.fetchResponse(r, req, resp, session, refused, result)

@@ -157,6 +157,16 @@ func targetOf(topic *kmsg.FetchRequestTopic, p *kmsg.FetchRequestTopicPartition,
 	return t
 }
 
+// size returns the number of partitions in a session, or 0 if it does not exist.
+func (c *fetchSessions) size(id int32) int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s := c.sessions[id]; s != nil {
+		return s.size
+	}
+	return 0
+}
+
 func (c *fetchSessions) close(id int32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

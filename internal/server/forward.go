@@ -35,6 +35,9 @@ func (a *brokerAPI) forward(r *Request) Response {
 	if err != nil {
 		return notForwarded(r, err)
 	}
+	if err := r.awaitSending(int64(len(answer))); err != nil {
+		return CloseConnection(err)
+	}
 	frame := kbin.AppendInt32(make([]byte, 0, 4+len(answer)), int32(len(answer)))
 	frame = append(frame, answer...)
 	return ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, answer))

@@ -112,12 +112,18 @@ func (a *brokerAPI) commitAdmitted(r *Request, req *kmsg.OffsetCommitRequest) []
 // groups. v9 member epoch. v10 topic ids.
 func (a *brokerAPI) offsetFetch(r *Request, req *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
+	if req.RequireStable {
+		r.leaveBuilders() // it waits for pending commits to be replicated
+	}
 	if req.Version >= 8 {
 		for i := range req.Groups {
 			asked := &req.Groups[i]
 			fetched := a.fetchGroup(r, req, asked.Group, &group.Fetcher{MemberID: asked.MemberID, Epoch: asked.MemberEpoch}, asked.Topics == nil, asked.Topics)
 			out := kmsg.NewOffsetFetchResponseGroup()
 			out.Group, out.ErrorCode, out.Topics = asked.Group, fetched.code, fetched.topics
+			if !r.reserve(&out) {
+				return resp
+			}
 			resp.Groups = append(resp.Groups, out)
 		}
 		return resp

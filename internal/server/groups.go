@@ -85,13 +85,6 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 	return out
 }
 
-// parkMember gives back what the request of a member takes that waits for others: its group holds what there is to
-// hold, and others must be let in, for whom it waits.
-func (r *Request) parkMember() {
-	r.Msg = nil
-	r.ReleaseBody()
-}
-
 // joinGroup parks a member until its join phase ends.
 //
 // v2 throttle time. v4 MEMBER_ID_REQUIRED (KIP-394). v5 static members (KIP-345). v7
@@ -103,7 +96,7 @@ func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.Join
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if r.mayGroup(security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.parkMember)
+		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.releaseRequest)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}
@@ -138,7 +131,7 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 		err = group.ErrInvalidGroupID
 	}
 	if err == nil {
-		reply, err = a.Groups.SyncGroup(r.Context(), req, r.parkMember)
+		reply, err = a.Groups.SyncGroup(r.Context(), req, r.releaseRequest)
 	}
 	if err != nil {
 		resp.ErrorCode = errorCode(err)
@@ -230,6 +223,9 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 		}
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = r.operations(security.Resource{Type: security.Group, Name: id}, groupOperations)
+		}
+		if !r.reserve(&out) {
+			return resp
 		}
 		resp.Groups = append(resp.Groups, out)
 	}

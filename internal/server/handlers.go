@@ -1,6 +1,7 @@
 package server
 
 import (
+	"crypto/subtle"
 	"log/slog"
 	"net"
 	"strings"
@@ -32,6 +33,8 @@ type Node struct {
 	Logger    *slog.Logger
 	LogLevel  *slog.LevelVar   // of Logger, as DescribeConfigs shows and AlterConfigs changes it; nil: one that nothing follows
 	Now       func() time.Time // nil: time.Now
+
+	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
 }
 
 // BrokerAPI answers on client listeners. Its handlers are registered before the node
@@ -53,10 +56,12 @@ func (b *BrokerAPI) Open(node Node) {
 	if node.LogLevel == nil {
 		node.LogLevel = new(slog.LevelVar)
 	}
+	slots := node.Config.Int("max.incremental.fetch.session.cache.slots")
 	b.node = &brokerAPI{
-		Node:     node,
-		sessions: newFetchSessions(node.Config.Int("max.incremental.fetch.session.cache.slots"), node.Config.Int("max.incremental.fetch.session.cache.bytes"), node.Now),
-		creating: newTopicCreation(node.Broker, node.Config, node.Logger),
+		Node:           node,
+		sessions:       newFetchSessions(slots, node.SessionMemory, node.Now),
+		brokerSessions: newFetchSessions(slots, node.SessionMemory, node.Now),
+		creating:       newTopicCreation(node.Broker, node.Config, node.Logger),
 	}
 	close(b.opened)
 }
@@ -67,6 +72,17 @@ func (b *BrokerAPI) Close() {
 	case <-b.opened:
 		b.node.creating.stop()
 	default:
+	}
+}
+
+// IsBroker reports whether claimed matches a broker's current registration. It is false until the API is open.
+func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
+	select {
+	case <-b.opened:
+		registered, ok := b.node.image().Broker(claimed.ID)
+		return ok && subtle.ConstantTimeCompare(registered.IncarnationID[:], claimed.Incarnation[:]) == 1
+	default:
+		return false
 	}
 }
 
@@ -121,7 +137,7 @@ func (b *BrokerAPI) Handlers() []Handler {
 		large(b, (*brokerAPI).listTransactions),
 		large(b, (*brokerAPI).describeProducers),
 		large(b, (*brokerAPI).describeConfigs),
-		reply(b, (*brokerAPI).describeCluster),
+		large(b, (*brokerAPI).describeCluster),
 		large(b, (*brokerAPI).describeLogDirs),
 		reply(b, (*brokerAPI).alterReplicaLogDirs),
 		large(b, (*brokerAPI).describeClientQuotas),
@@ -129,12 +145,7 @@ func (b *BrokerAPI) Handlers() []Handler {
 		large(b, (*brokerAPI).describeTopicPartitions),
 		large(b, (*brokerAPI).describeScram),
 		large(b, (*brokerAPI).describeTokens),
-		b.on(int16(kmsg.DescribeACLs), func(a *brokerAPI, r *Request) Response {
-			if err := r.takeTurn(); err != nil {
-				return CloseConnection(err)
-			}
-			return a.describeACLs(r)
-		}),
+		describing(b.on(int16(kmsg.DescribeACLs), (*brokerAPI).describeACLs)),
 	}
 	handlers = append(handlers,
 		b.on(int16(kmsg.AlterConfigs), (*brokerAPI).alterConfigs),
@@ -148,8 +159,9 @@ func (b *BrokerAPI) Handlers() []Handler {
 // brokerAPI holds the handlers of client listeners.
 type brokerAPI struct {
 	Node
-	sessions *fetchSessions
-	creating *topicCreation
+	sessions       *fetchSessions
+	brokerSessions *fetchSessions // of verified brokers, where clients cannot evict them
+	creating       *topicCreation
 }
 
 // image is the metadata that this broker has applied.

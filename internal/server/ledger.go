@@ -33,9 +33,6 @@ func (a *brokerAPI) readLedger(r *Request, asked []byte) ([]byte, error) {
 	if json.Unmarshal(asked, &after) != nil {
 		return nil, kerr.InvalidRequest
 	}
-	if err := r.takeTurn(); err != nil {
-		return nil, err
-	}
 	if after == (ledger.ID{}) {
 		a.createLedgerTopic() // at first use, as the other internal topics
 	}

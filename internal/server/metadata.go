@@ -61,6 +61,9 @@ func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.Metada
 		for name, topic := range image.Topics().All() {
 			if r.mayTopic(security.Describe, name) {
 				resp.Topics = append(resp.Topics, describeTopic(r, image, topic, req))
+				if !r.reserve(&resp.Topics[len(resp.Topics)-1]) {
+					break
+				}
 			}
 		}
 		return resp
@@ -88,6 +91,9 @@ func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.Metada
 				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // for now
 				missing = append(missing, *topic.Topic)
 			}
+		}
+		if !r.reserve(&topic) {
+			return resp
 		}
 		resp.Topics = append(resp.Topics, topic)
 	}

@@ -70,7 +70,7 @@ func (s *Server) Stats() Stats {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return Stats{
-		Connections: s.Connections(), RequestMemory: s.budget.Used(), Panics: m.panics.Load(),
+		Connections: s.Connections(), RequestMemory: s.traffic.used(), Panics: m.panics.Load(),
 		Accepted: maps.Clone(m.accepted), Refused: maps.Clone(m.refused), Software: maps.Clone(m.software),
 	}
 }
@@ -124,13 +124,15 @@ func (b *BrokerAPI) Collect(sink telemetry.Sink) {
 	default:
 		return
 	}
-	c := b.node.sessions
-	c.mu.Lock()
-	sessions, partitions, evicted := len(c.sessions), 0, c.evicted
-	for _, s := range c.sessions {
-		partitions += s.size
+	var sessions, partitions, evicted int
+	for _, c := range []*fetchSessions{b.node.sessions, b.node.brokerSessions} {
+		c.mu.Lock()
+		sessions, evicted = sessions+len(c.sessions), evicted+c.evicted
+		for _, s := range c.sessions {
+			partitions += s.size
+		}
+		c.mu.Unlock()
 	}
-	c.mu.Unlock()
 	sink.Value(metricSessions, float64(sessions))
 	sink.Value(metricSessionSlots, float64(partitions))
 	sink.Value(metricEvicted, float64(evicted))

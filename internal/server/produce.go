@@ -32,33 +32,61 @@ type produceSlot struct {
 // v10 names the new leader and its address (KIP-951). v12 KIP-890. v13 topic ids.
 func (a *brokerAPI) handleProduce(r *Request) Response {
 	req := r.Produce
+	cost, responseSize := produceCost(r)
+	if err := r.hold(cost, false); err != nil {
+		return CloseConnection(err)
+	}
 	slots, partitions := a.admitProduce(r, req)
 	appends := replica.ProduceRequest{
 		Acks: req.Acks, Timeout: time.Duration(req.TimeoutMillis) * time.Millisecond, Origin: log.OriginClient,
 		Version: req.Version, Partitions: partitions,
 	}
 	if req.TransactionID != nil {
+		r.releaseAdmission()
 		if err := a.admitTransaction(r, &appends, *req.TransactionID); err != nil {
 			for i := range slots {
 				slots[i].err, slots[i].pending = err, -1
 			}
 			appends.Partitions = nil
 		}
+		defer r.handling.shrink(cost - int64(r.Size))
 	}
 	delayed := a.Replicas.Produce(appends)
+	for i := range req.Topics {
+		for k := range req.Topics[i].Partitions {
+			req.Topics[i].Partitions[k].Records = nil // would keep the frame alive during replication
+		}
+	}
 	r.ReleaseBody()
 	return Later(delayed.Done(), func() Response {
 		resp := a.produceResponse(r, req, slots, delayed.Results())
 		throttle := delayed.Throttle().Truncate(time.Millisecond)
 		resp.ThrottleMillis = int32(throttle / time.Millisecond)
 		switch {
+		case req.Acks != 0 && produceFailed(resp):
+			return Response{msg: resp, size: sizeOf(resp)}.Muting(throttle)
 		case req.Acks != 0:
-			return Reply(resp).Muting(throttle)
+			return Response{msg: resp, size: responseSize}.Muting(throttle)
 		case produceFailed(resp):
 			return CloseConnection(errUnacknowledged)
 		}
 		return NoReply().Muting(throttle)
 	})
+}
+
+// produceCost estimates, in bytes, the memory of a waiting Produce request and its encoded response without errors.
+func produceCost(r *Request) (cost, responseSize int64) {
+	const encodedEntry = 40
+	entries, names := 0, 0
+	for i := range r.Produce.Topics {
+		entries += 1 + len(r.Produce.Topics[i].Partitions)
+		names += len(r.Produce.Topics[i].Topic)
+	}
+	cost = int64(requestCost + len(r.ClientID) + names + entries*partitionCost)
+	if r.Produce.TransactionID != nil {
+		cost += int64(r.Size) // the records are kept while the transaction is verified
+	}
+	return cost, int64(names + (1+entries)*encodedEntry)
 }
 
 // errUnacknowledged: a producer that wants no answers learns of an error by the end

@@ -26,6 +26,9 @@ func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersReq
 		topic := kmsg.NewDescribeProducersResponseTopic()
 		topic.Topic = asked.Topic
 		topic.Partitions = make([]kmsg.DescribeProducersResponseTopicPartition, 0, len(asked.Partitions))
+		if !r.reserve(&topic) {
+			return resp
+		}
 		for _, partition := range asked.Partitions {
 			p := kmsg.NewDescribeProducersResponseTopicPartition()
 			p.Partition = partition
@@ -35,6 +38,9 @@ func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersReq
 			}
 			if err != nil {
 				p.ErrorCode, p.ErrorMessage = errorCode(err), textOrNil(protocolError(err).Description)
+			}
+			if !r.reserve(&p) {
+				return resp
 			}
 			topic.Partitions = append(topic.Partitions, p)
 		}

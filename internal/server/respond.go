@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -18,35 +20,66 @@ const writeStep = 256 << 10
 // sendfileStep is the same for sendfile, which returns when the socket is full in any case.
 const sendfileStep = 1 << 20
 
-// write sends the answer of a request, if it has one, and lets go of what the answer holds.
-func (c *conn) write(r *Request, resp Response) error {
-	if resp.release != nil {
-		defer resp.release()
+// write sends r's response, if it has one. While the client reads, only the sending budget is held.
+func (c *conn) write(r *Request) error {
+	if r.resp.release != nil {
+		defer r.resp.release()
 	}
 	switch {
-	case resp.msg != nil:
-		buf := wire.NewBuffer(0)
-		buf.B = appendAnswer(buf.B, r, resp.msg)
-		defer buf.Release()
-		if r.turn {
-			return c.writeInTurn(r, buf.B)
+	case r.resp.msg != nil:
+		return c.writeMessage(r)
+	case r.resp.segments != nil:
+		return c.writeSegments(r)
+	}
+	return nil
+}
+
+func (c *conn) writeMessage(r *Request) error {
+	size := r.resp.size
+	if size == 0 {
+		size = sizeOf(r.resp.msg)
+	}
+	if err := r.awaitSending(size); err != nil {
+		return err
+	}
+	buf := wire.NewBuffer(int(size))
+	defer buf.Release()
+	buf.B = appendAnswer(buf.B, r, r.resp.msg)
+	r.resp.msg = nil
+	r.releaseRequest()
+	r.sending.shrink(int64(cap(buf.B)))
+	defer c.enforceRate(r.sending, &c.bytesWritten, len(buf.B))()
+	return c.writeBytes(buf.B)
+}
+
+// writeSegments sends a frame for which the handler has reserved the memory.
+func (c *conn) writeSegments(r *Request) error {
+	frame := r.resp.segments
+	defer frame.Release()
+	r.releaseRequest()
+	defer c.enforceRate(r.sending, &c.bytesWritten, frame.Total)()
+	for _, s := range frame.List {
+		var err error
+		if s.Bytes != nil {
+			err = c.writeBytes(s.Bytes)
+		} else {
+			err = c.writeRange(s.Range)
 		}
-		return c.writeBytes(buf.B)
-	case resp.segments != nil:
-		defer resp.segments.Release()
-		for _, s := range resp.segments.List {
-			var err error
-			if s.Bytes != nil {
-				err = c.writeBytes(s.Bytes)
-			} else {
-				err = c.writeRange(s.Range)
-			}
-			if err != nil {
-				return err
-			}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// appendAnswer appends the frame of a response.
+func appendAnswer(b []byte, r *Request, msg kmsg.Response) []byte {
+	if r.Key != wire.KeyApiVersions {
+		msg.SetVersion(r.Version)
+	}
+	return wire.AppendFrame(b, func(b []byte) []byte {
+		return msg.AppendTo(wire.AppendResponseHeader(b, r.Key, r.CorrelationID, msg.IsFlexible()))
+	})
 }
 
 // writeBySoon makes writes fail at about WriteTimeout from now.
@@ -70,6 +103,7 @@ func (c *conn) writeBytes(b []byte) error {
 			return err
 		}
 		b = b[n:]
+		c.bytesWritten.Add(int64(n))
 	}
 	return nil
 }
@@ -140,6 +174,7 @@ func (c *conn) sendfile(tcp *net.TCPConn, file *os.File, r wire.FileRange) error
 			return wire.NewShortFileError(r, io.ErrUnexpectedEOF)
 		}
 		left -= sent
+		c.bytesWritten.Add(int64(sent))
 	}
 	return nil
 }

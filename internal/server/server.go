@@ -30,6 +30,10 @@ type Options struct {
 	// OnPeerClosed is told as soon as the other side has closed or reset a connection, even while requests
 	// of it are still being served. It must not block.
 	OnPeerClosed func(PeerClosed)
+	// IsBroker reports whether an identity is that of a registered broker; nil: none is. It must not block.
+	IsBroker func(wire.BrokerIdentity) bool
+	// MaxResponse limits the memory of one describe or list response, in bytes. It is at least RequestMemory.
+	MaxResponse int64
 
 	MaxRequest                   int            // socket.request.max.bytes
 	RequestMemory                int64          // queued.max.request.bytes; 0 or less: DefaultRequestMemory
@@ -62,6 +66,14 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.WriteTimeout, 30*time.Second)
 	setDefault(&o.MaxInFlight, 64)
 	setDefault(&o.MaxInFlightBytes, 8<<20)
+	if o.RequestMemory <= 0 {
+		o.RequestMemory = DefaultRequestMemory
+	}
+	o.RequestMemory = min(o.RequestMemory, math.MaxInt64/4) // sums of sizes must not overflow
+	o.MaxResponse = max(o.MaxResponse, o.RequestMemory, mediumClass)
+	if o.IsBroker == nil {
+		o.IsBroker = func(wire.BrokerIdentity) bool { return false }
+	}
 	if o.Authorizer == nil {
 		o.Authorizer = security.AllowAll{}
 	}
@@ -91,8 +103,7 @@ func setDefault[T comparable](field *T, value T) {
 type Server struct {
 	opts    Options
 	log     *slog.Logger
-	budget  *Budget
-	answers *answers
+	traffic traffic
 	metrics *metrics
 	lines   connLines
 
@@ -116,8 +127,7 @@ func New(o Options) *Server {
 		conns: make(map[*conn]struct{}), perIP: make(map[string]int),
 	}
 	s.log = s.opts.Logger
-	s.budget = NewBudget(s.opts.RequestMemory)
-	s.answers = newAnswers(s.opts.RequestMemory)
+	s.traffic = newTraffic(s.opts.RequestMemory)
 	s.metrics = newMetrics()
 	s.opts.Handlers = append([]Handler{s.apiVersions()}, s.opts.Handlers...)
 	s.handlersFor(wire.ScopeBroker)

@@ -3,8 +3,10 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
@@ -30,9 +33,9 @@ func (r *Request) mayTransact(op security.Operation, id string) bool {
 	return r.Authorize(op, security.Resource{Type: security.TransactionalID, Name: id})
 }
 
-// client is who sends the request, for people who look for the owner of a transaction.
+// client identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
 func (r *Request) client() txn.Client {
-	return txn.Client{ID: r.ClientID, Host: hostText(r.ClientAddr)}
+	return txn.Client{ID: fmt.Sprintf("%.255s", r.ClientID), Host: hostText(r.ClientAddr)}
 }
 
 // fencedBefore is the code of err, in which clients below version known do not know PRODUCER_FENCED.
@@ -375,6 +378,9 @@ func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransacti
 		out.TransactionalID, out.ProducerID, out.ProducerEpoch, out.StartTimestamp = id, -1, -1, -1
 		out.Topics = []kmsg.DescribeTransactionsResponseTransactionStateTopic{}
 		a.describeTransaction(r, id, &out)
+		if !r.reserve(&out) {
+			return resp
+		}
 		resp.TransactionStates = append(resp.TransactionStates, out)
 	}
 	return resp
@@ -420,11 +426,17 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	resp.UnknownStateFilters, resp.TransactionStates = []string{}, []kmsg.ListTransactionsResponseTransactionState{}
+	slices.Sort(req.ProducerIDFilters)
 	filter := txn.Filter{ProducerIDs: req.ProducerIDFilters, Duration: -1}
+	seen := map[string]bool{}
 	for _, name := range req.StateFilters {
+		if seen[name] {
+			continue
+		}
+		seen[name] = true
 		if state, ok := txn.ParseState(name); ok {
 			filter.States = append(filter.States, state)
-		} else if !slices.Contains(resp.UnknownStateFilters, name) {
+		} else {
 			resp.UnknownStateFilters = append(resp.UnknownStateFilters, name)
 		}
 	}
@@ -432,15 +444,18 @@ func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsReque
 	if req.Version >= 1 && req.DurationFilterMillis >= 0 {
 		filter.Duration = time.Duration(min(req.DurationFilterMillis, int64(1<<63-1)/int64(time.Millisecond))) * time.Millisecond
 	}
+	var pattern *regexp.Regexp
 	if req.Version >= 2 && req.TransactionalIDPattern != nil && *req.TransactionalIDPattern != "" {
-		pattern, err := wholePattern(*req.TransactionalIDPattern)
-		if err != nil {
+		var err error
+		if pattern, err = group.CompileRegex(*req.TransactionalIDPattern); err != nil {
 			resp.ErrorCode = errorCode(txn.ErrInvalidRegularExpression)
 			return resp
 		}
-		filter.Pattern = pattern
 	}
 	listed, err := a.Txns.List(r.Context(), filter)
+	if err == nil && pattern != nil {
+		listed, err = matchingIDs(r.Context(), listed, pattern)
+	}
 	if err != nil {
 		resp.ErrorCode = errorCode(unanswered(err))
 		return resp
@@ -456,12 +471,30 @@ func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsReque
 	return resp
 }
 
-// wholePattern matches what text matches from beginning to end.
-func wholePattern(text string) (*regexp.Regexp, error) {
-	if _, err := regexp.Compile(text); err != nil { // "a)|(b" is none, though it is between parentheses
-		return nil, err
+// patternTimeout bounds the matching of one ListTransactions pattern against all ids.
+const patternTimeout = 2 * time.Second
+
+// matchingIDs filters listed in place. It returns txn.ErrInvalidRegularExpression if that takes too long.
+func matchingIDs(ctx context.Context, listed []txn.Listed, pattern *regexp.Regexp) ([]txn.Listed, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, patternTimeout, txn.ErrInvalidRegularExpression)
+	defer cancel()
+	listed = slices.DeleteFunc(listed, func(one txn.Listed) bool {
+		return ctx.Err() != nil || !pattern.MatchReader(interruptibleRunes{ctx, strings.NewReader(one.ID)})
+	})
+	return listed, context.Cause(ctx)
+}
+
+// interruptibleRunes ends its input when ctx ends: a large pattern can take a minute for a single long id.
+type interruptibleRunes struct {
+	ctx  context.Context
+	text *strings.Reader
+}
+
+func (r interruptibleRunes) ReadRune() (rune, int, error) {
+	if err := r.ctx.Err(); err != nil {
+		return 0, 0, err
 	}
-	return regexp.Compile("^(?:" + text + ")$")
+	return r.text.ReadRune()
 }
 
 // TransactionClient is who has a transactional id, as its coordinator tells it beside what Kafka tells. It is empty

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"regexp"
 	"testing"
 	"time"
 
@@ -439,7 +438,6 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	}
 	r.want("longer than 4 s", listed(r.s.List(r.now, Filter{Duration: 4 * second})), "empty open")
 	r.want("longer than 5 s", listed(r.s.List(r.now, Filter{Duration: 5 * second})), "empty")
-	r.want("by pattern", listed(r.s.List(r.now, Filter{Duration: -1, Pattern: regexp.MustCompile("^(?:o.*)$")})), "open")
 	r.held = true
 	r.end("open", 5000, 0, Version2, true)
 	r.want("a decision that is not replicated", r.s.Describe("open").State.String(), "Ongoing")

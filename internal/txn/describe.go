@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"regexp"
 	"slices"
 	"time"
 )
@@ -37,10 +36,9 @@ func (s *Shard) Describe(id string) Description {
 // A Filter chooses transactional ids to list; what it does not say chooses all.
 type Filter struct {
 	States      []State
-	NoState     bool // states were named, and none of them exists
-	ProducerIDs []int64
+	NoState     bool          // states were named, and none of them exists
+	ProducerIDs []int64       // sorted
 	Duration    time.Duration // of the transaction, at least; negative: any
-	Pattern     *regexp.Regexp
 }
 
 // A Listed is one transactional id in a list.
@@ -55,11 +53,11 @@ func (s *Shard) List(now time.Time, f Filter) []Listed {
 	var listed []Listed
 	s.ids.CommittedKeys(func(id string) {
 		m, _ := s.ids.Committed(id)
+		_, producerListed := slices.BinarySearch(f.ProducerIDs, m.ProducerID)
 		switch {
 		case f.NoState, len(f.States) > 0 && !slices.Contains(f.States, m.State):
-		case len(f.ProducerIDs) > 0 && !slices.Contains(f.ProducerIDs, m.ProducerID):
+		case len(f.ProducerIDs) > 0 && !producerListed:
 		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds(): // of none (-1) it is very long, as in Kafka
-		case f.Pattern != nil && !f.Pattern.MatchString(id):
 		default:
 			listed = append(listed, Listed{id, m.ProducerID, m.State})
 		}

@@ -13,6 +13,7 @@ var (
 	ErrInvalidTxnState           = errors.New("invalid transaction state")
 	ErrNoProducerID              = errors.New("no producer id is at hand yet")
 	ErrProducerFenced            = errors.New("producer fenced: a newer producer has the transactional id")
+	ErrTooManyIDs                = errors.New("the memory for transactional ids is full")
 	ErrTransactionAbortable      = errors.New("transaction abortable: the partition is not part of the transaction")
 	ErrTransactionalIDNotFound   = errors.New("transactional id not found")
 )

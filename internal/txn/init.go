@@ -50,6 +50,10 @@ func (s *Shard) InitProducerID(now time.Time, to shard.ReplyTo, req InitRequest)
 		return fx
 	}
 	if !known {
+		if !s.admits(req.Client, idBytes(req.ID, &Metadata{client: req.Client})) {
+			fx.Reply(to, initError(ErrTooManyIDs))
+			return fx
+		}
 		id, ok := s.config.NextProducerID()
 		if !ok {
 			fx.Reply(to, initError(ErrNoProducerID))

@@ -66,6 +66,11 @@ func (s *Shard) AddPartitions(now time.Time, to shard.ReplyTo, req AddRequest) E
 	} else {
 		next.Partitions, next.Start = union(nil, req.Partitions), next.LastUpdate
 	}
+	if !s.admits(next.client, idBytes(req.ID, next)-idBytes(req.ID, m)) {
+		// Retriable: partitions are freed when other transactions end.
+		fx.ReplyAfterCommit(to, &AddReply{Err: ErrConcurrentTransactions})
+		return fx
+	}
 	fx.Append(s.record(req.ID, next))
 	fx.ReplyAfterCommit(to, &AddReply{})
 	return fx

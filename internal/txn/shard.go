@@ -24,6 +24,8 @@ type Config struct {
 	// NextProducerID gives a producer id that was never given before, and false when none is at hand just now. It
 	// must not wait. It must be set.
 	NextProducerID func() (int64, bool)
+	// Memory bounds the transactional ids of all shards that share it, and their partitions; nil: no bound.
+	Memory *shard.Memory
 }
 
 func (c Config) withDefaults() Config {
@@ -52,6 +54,7 @@ type Shard struct {
 	level   int16 // of transaction.version, finalized
 	ids     *shard.Table[string, *Metadata]
 	journal shard.Journal
+	held    shard.Account
 
 	// What follows is soft: a revert leaves it alone.
 	loaded  bool
@@ -79,7 +82,8 @@ type completion struct {
 // NewShard makes an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
 	s := &Shard{config: config.withDefaults(), sending: map[string]*sending{}, writes: map[shard.WriteID][]completion{}}
-	s.ids = shard.NewTable(shard.Watch[string, *Metadata]{Settled: s.settled})
+	s.held.Memory = config.Memory
+	s.ids = shard.NewTable(shard.Watch[string, *Metadata]{Settled: s.settled, Size: idBytes, Held: s.held.Add})
 	return s
 }
 
@@ -151,7 +155,20 @@ func (s *Shard) Unload() Effects {
 }
 
 // Release ends the use of the shard.
-func (s *Shard) Release() {}
+func (s *Shard) Release() { s.held.Release() }
+
+// idBytes estimates the memory of a transactional id.
+func idBytes(id string, m *Metadata) int64 {
+	const idSize, partitionSize = 256, 64
+	n := idSize + len(id) + len(m.client.ID)
+	for _, tp := range m.Partitions {
+		n += partitionSize + len(tp.Topic)
+	}
+	return int64(n)
+}
+
+// admits reports whether the memory bound allows client to add n bytes.
+func (s *Shard) admits(client Client, n int64) bool { return s.held.Admits(client.ID+client.Host, n) }
 
 // Finish tells the outcome of a write: err is nil when its records are committed. After a failure Revert must come
 // first. An unknown or finished id is ignored.

@@ -18,6 +18,9 @@ type DialFunc func(ctx context.Context, network, address string) (net.Conn, erro
 
 // DialOptions shape a connection. The zero value is fit for use.
 type DialOptions struct {
+	// Broker, unless nil, identifies this end as a broker of the cluster.
+	Broker *BrokerIdentity
+
 	ClientID        string // sent with every request; "" is sent as null
 	SoftwareName    string // default "stele"
 	SoftwareVersion string // default "0"
@@ -106,6 +109,9 @@ func (c *Conn) negotiate(ctx context.Context) error {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.Version = version
 		req.ClientSoftwareName, req.ClientSoftwareVersion = c.opts.SoftwareName, c.opts.SoftwareVersion
+		if c.opts.Broker != nil {
+			c.opts.Broker.addTo(req)
+		}
 		body, err := c.roundTrip(ctx, req, nil)
 		if err != nil {
 			return err

@@ -66,6 +66,8 @@ type FetchResponse struct {
 	SessionID      int32
 	Topics         []FetchResponseTopic
 	Brokers        []kmsg.FetchResponseBroker // node endpoints of the leaders named, from version 16
+	// NoCopy leaves short ranges in their files too, which saves memory and costs system calls.
+	NoCopy bool
 }
 
 // Segment is a part of an outgoing frame: Bytes, or a Range of a file when Bytes is nil.
@@ -118,7 +120,10 @@ func NewShortFileError(r FileRange, err error) *ShortFileError {
 // enough for sendfile. Shorter ranges are read here. Fields and tags that the version does not have are
 // left out. The only error is *ShortFileError; nothing needs releasing then.
 func (f *FetchResponse) Append(correlationID int32) (Segments, error) {
-	w := fetchWriter{buf: NewBuffer(f.headSize()), flexible: f.Version >= 12, version: f.Version}
+	w := fetchWriter{buf: NewBuffer(f.BufferSize()), flexible: f.Version >= 12, version: f.Version}
+	if f.NoCopy {
+		w.inline = maxInline
+	}
 	dst := append(w.buf.B, 0, 0, 0, 0)
 	dst = AppendResponseHeader(dst, KeyFetch, correlationID, w.flexible)
 	dst = kbin.AppendInt32(dst, f.ThrottleMillis)
@@ -152,8 +157,8 @@ func (f *FetchResponse) Append(correlationID int32) (Segments, error) {
 	return w.finish(), nil
 }
 
-// headSize estimates the bytes of the answer that are not left in files, so that the buffer seldom grows.
-func (f *FetchResponse) headSize() int {
+// BufferSize estimates the bytes of the answer that are not left in files, so that the buffer seldom grows.
+func (f *FetchResponse) BufferSize() int {
 	n := 64 + 96*len(f.Brokers)
 	inline := 0
 	for i := range f.Topics {
@@ -161,7 +166,7 @@ func (f *FetchResponse) headSize() int {
 		for j := range f.Topics[i].Partitions {
 			p := &f.Topics[i].Partitions[j]
 			n += 96 + 17*len(p.AbortedTransactions)
-			if p.Range.Length > 0 && p.Range.Length < SendfileThreshold && inline+p.Range.Length <= maxInline {
+			if !f.NoCopy && p.Range.Length > 0 && p.Range.Length < SendfileThreshold && inline+p.Range.Length <= maxInline {
 				inline += p.Range.Length
 			} else if p.Range.Length == 0 {
 				n += len(p.RecordBatches)

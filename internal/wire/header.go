@@ -104,10 +104,14 @@ func skipTags(r *kbin.Reader) {
 // reading them allocates once. It is bounded; one goroutine may use it. A nil *Names remembers
 // nothing.
 type Names struct {
-	m map[string]string
+	m     map[string]string
+	bytes int // of the strings in m
 }
 
-const maxNames = 1024
+const (
+	maxNames     = 1024
+	maxNameBytes = 16 << 10
+)
 
 func (n *Names) intern(b []byte) string {
 	if n == nil || len(b) == 0 || len(b) > 255 {
@@ -116,14 +120,16 @@ func (n *Names) intern(b []byte) string {
 	if s, ok := n.m[string(b)]; ok {
 		return s
 	}
-	if len(n.m) >= maxNames {
+	if len(n.m) >= maxNames || n.bytes >= maxNameBytes {
 		// Starting over keeps the common names after one more round, and needs no order of use.
 		clear(n.m)
+		n.bytes = 0
 	}
 	if n.m == nil {
 		n.m = make(map[string]string)
 	}
 	s := string(b)
 	n.m[s] = s
+	n.bytes += len(s)
 	return s
 }

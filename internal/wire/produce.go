@@ -12,6 +12,9 @@ const (
 	freePartitions    = 1000
 )
 
+// maxProduceEntries limits the topics and partitions of one request, each of which needs memory for its result.
+const maxProduceEntries = 100_000
+
 // DecodeProduce reads the body of a Produce request, version 3 to 13, into req, whose arrays are
 // used again. The record bytes are slices of body: they live as long as its buffer and may be patched
 // in place. Names are copied and stay valid. Unknown tagged fields are skipped, not kept.
@@ -33,7 +36,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 	req.Acks = r.Int16()
 	req.TimeoutMillis = r.Int32()
 
-	spare := freePartitions + len(body)/bytesPerPartition
+	spare := min(freePartitions+len(body)/bytesPerPartition, maxProduceEntries)
 	byID := version >= 13
 	minTopic := 3 // an empty name, an empty array and no tags, compact
 	if byID {
@@ -41,7 +44,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 	}
 	n := r.count(minTopic)
 	if spare -= n; spare < 0 {
-		return malformed("Produce names more topics than it has records for")
+		return malformed("Produce names more topics than it has records for, or than one request may have")
 	}
 	topics = room(topics, n)
 	for range n {
@@ -56,7 +59,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 		}
 		n := r.count(6)
 		if spare -= n; spare < 0 {
-			return malformed("Produce names more partitions than it has records for")
+			return malformed("Produce names more partitions than it has records for, or than one request may have")
 		}
 		partitions = room(partitions, n)
 		for range n {

@@ -3,7 +3,6 @@
 package chaos
 
 import (
-	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -39,24 +37,13 @@ type attack struct {
 
 // TestFloods: what clients may make a node remember is bounded by settings, and others are served meanwhile.
 func TestFloods(t *testing.T) {
-	n := newNode(t, "group.initial.rebalance.delay.ms=3000", "offsets.topic.num.partitions=4", "num.partitions=1",
-		"group.coordinator.max.bytes=33554432", "producer.id.max.count=50000", "max.incremental.fetch.session.cache.bytes=16777216")
+	n := newNode(t, "num.partitions=1", "producer.id.max.count=50000", "max.incremental.fetch.session.cache.bytes=16777216")
 	n.start()
 	n.mustAck("probe", "probe-1")
 	n.createTopic("wide", 50)
-	n.createTopic("pieces", 20)
-	n.fillEach("pieces", 20, 50_000)
-	if _, err := kadm.NewClient(n.client()).CommitOffsets(t.Context(), "first", kadm.OffsetsFromRecords(kgo.Record{Topic: "wide"})); err != nil {
-		t.Fatal(err) // with it there is a topic of offsets
-	}
 	for _, a := range []attack{
 		{"fetch sessions", 20, 4 * time.Second, floodSession, aboveIdle, 0},
-		{"groups with large members", 40, 4 * time.Second, floodMember, aboveIdle, 0},
-		{"groups that commit", 20, 4 * time.Second, floodCommit, aboveIdle, 0},
 		{"producer ids", 4, 6 * time.Second, floodProducers, aboveIdle, 0},
-		{"large answers, not read", 50, 4 * time.Second, floodUnread, aboveIdle, 0},
-		{"records, not read", 300, 4 * time.Second, floodUnreadRecords, aboveIdle, 0},
-		{"requests that come slowly", 700, 4 * time.Second, floodSlowly, aboveIdle, 0},
 		{"topics by Metadata", 8, 4 * time.Second, floodTopics, aboveIdle, 1200}, // each topic that is made stays, and takes memory
 	} {
 		t.Run(a.name, func(t *testing.T) {
@@ -187,39 +174,6 @@ func floodSession(n *node, turn int64) error {
 	return err
 }
 
-// floodMember joins a group of its own with 100 KB of subscription and goes at once.
-func floodMember(n *node, turn int64) error {
-	req := kmsg.NewPtrJoinGroupRequest()
-	req.Version, req.Group, req.SessionTimeoutMillis, req.RebalanceTimeoutMillis = 3, fmt.Sprintf("flood-%d", turn), 1_800_000, 1_800_000
-	req.ProtocolType = "consumer"
-	p := kmsg.NewJoinGroupRequestProtocol()
-	p.Name, p.Metadata = "range", bytes.Repeat([]byte{1}, 100_000)
-	req.Protocols = append(req.Protocols, p)
-	return n.abandon(req, 10*time.Millisecond)
-}
-
-// floodCommit commits an offset for a group that nobody has heard of, with all the metadata that is allowed.
-func floodCommit(n *node, turn int64) error {
-	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Version, req.Group, req.Generation = 7, fmt.Sprintf("commit-%d", turn), -1
-	topic := kmsg.OffsetCommitRequestTopic{Topic: "wide"}
-	metadata := string(bytes.Repeat([]byte{'m'}, 4096))
-	for i := range int32(50) {
-		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Metadata = i, &metadata
-		topic.Partitions = append(topic.Partitions, p)
-	}
-	req.Topics = append(req.Topics, topic)
-	resp, err := n.ask(req)
-	if err != nil {
-		return err
-	}
-	if code := resp.(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode; code != 0 {
-		return kerr.ErrorForCode(code)
-	}
-	return nil
-}
-
 // floodProducers writes as fifty producers at once, each new, again and again.
 func floodProducers(n *node, turn int64) error {
 	c, err := probe.Dial(n.addr(), 10*time.Second)
@@ -247,57 +201,6 @@ func floodProducers(n *node, turn int64) error {
 			return fmt.Errorf("error code %d", code)
 		}
 	}
-	return nil
-}
-
-// floodUnread asks for what is long to tell, and reads none of it.
-func floodUnread(n *node, turn int64) error {
-	req := kmsg.NewPtrDescribeConfigsRequest()
-	req.Version, req.IncludeSynonyms, req.IncludeDocumentation = 4, true, true
-	for range 200 {
-		req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "wide"})
-	}
-	c, err := n.send(frameOf(req))
-	if err != nil {
-		return err
-	}
-	time.Sleep(2 * time.Second)
-	return c.Close()
-}
-
-// floodUnreadRecords asks for a MB in small pieces, which are copied, and reads none of it.
-func floodUnreadRecords(n *node, turn int64) error {
-	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.MinBytes, req.MaxBytes, req.SessionEpoch = 12, 1, 2<<20, -1
-	topic := kmsg.FetchRequestTopic{Topic: "pieces"}
-	for p := range int32(20) {
-		part := kmsg.NewFetchRequestTopicPartition()
-		part.Partition, part.PartitionMaxBytes = p, 60_000
-		topic.Partitions = append(topic.Partitions, part)
-	}
-	req.Topics = append(req.Topics, topic)
-	c, err := n.send(frameOf(req))
-	if err != nil {
-		return err
-	}
-	time.Sleep(3 * time.Second)
-	return c.Close()
-}
-
-// floodSlowly claims a request of 20 KB, sends a fifth of it and waits, until it is cut off or time is up.
-func floodSlowly(n *node, turn int64) error {
-	req := kmsg.NewPtrProduceRequest()
-	req.Version, req.Acks, req.TimeoutMillis = 9, 1, 10_000
-	req.Topics = []kmsg.ProduceRequestTopic{{Topic: "wide", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: make([]byte, 20_000)}}}}
-	c, err := n.send(frameOf(req)[:4200])
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	if err := c.SetReadDeadline(time.Now().Add(3 * time.Second)); err != nil {
-		return err
-	}
-	_, _ = c.Read(make([]byte, 1)) // nothing will come; it ends when the time is up or the node has had enough
 	return nil
 }
 

@@ -33,7 +33,7 @@ if [ "$minutes" -lt 2 ]; then
 	4) turn "$seed" -run TestE073 ;;
 	2) turn "$seed" -run 'TestStart|TestMemory' ;;
 	5) ROUNDS=${ROUNDS:-5} turn "$seed" -run 'TestReplaceADeadVoter|TestAdminUnderFire' ;;
-	3) turn "$seed" -run 'TestCrowd|TestFloods|TestB058' ;;
+	3) turn "$seed" -run 'TestCrowd|TestFloods|TestClientIsolation|TestB058' ;;
 	esac
 	exit
 fi

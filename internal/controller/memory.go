@@ -1,0 +1,95 @@
+package controller
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// Estimates in bytes. A combined node holds the metadata twice, for the controller and for the broker, and encodes a
+// third copy for each snapshot.
+const (
+	imageCopies = 3
+	entryBytes  = 256      // a topic, partition, setting, quota, ACL, credential or token, without its strings
+	logBytes    = 16 << 10 // an open replica
+)
+
+// boundedResult is result for a client's request that can add metadata. It fails with ErrPolicyViolation if the request
+// would grow topics beyond a quarter of Options.MemoryLimit, or other metadata beyond a sixteenth.
+func (o *op) boundedResult(reply any) Result {
+	c := o.c
+	limit := c.opt.MemoryLimit
+	exceeds := func(size func(*metadata.Image) int64, most int64) bool {
+		after := size(o.img)
+		return after > most && after > size(c.img)
+	}
+	const advice = "delete some, or raise the controller's memory limit"
+	switch {
+	case limit == 0:
+	case len(o.delta.Topics) > 0 && exceeds(c.topicBytes, limit/4):
+		return failed(faultf(ErrPolicyViolation, "topics and partitions would need more than %d bytes on node %d: %s",
+			limit/4, c.opt.NodeID, advice))
+	case exceeds(settingBytes, limit/16):
+		return failed(faultf(ErrPolicyViolation,
+			"configurations, quotas, ACLs and credentials would need more than %d bytes on node %d: %s",
+			limit/16, c.opt.NodeID, advice))
+	}
+	return o.result(true, reply)
+}
+
+// createsCoordinatorTopic reports whether a request only creates a coordinator's topic with its configured size. That
+// must succeed at the limit too, or no group or transaction could start.
+func (c *Controller) createsCoordinatorTopic(req *kmsg.CreateTopicsRequest) bool {
+	if len(req.Topics) != 1 {
+		return false
+	}
+	name, partitions := req.Topics[0].Topic, int(req.Topics[0].NumPartitions)
+	return name == "__consumer_offsets" && partitions == c.opt.Static.Int("offsets.topic.num.partitions") ||
+		name == "__transaction_state" && partitions == c.opt.Static.Int("transaction.state.log.num.partitions")
+}
+
+// topicBytes estimates the memory that topics take on a node like this one. If the node is also a broker, that includes
+// the replicas of the fullest broker.
+func (c *Controller) topicBytes(img *metadata.Image) int64 {
+	var n, fullest int64
+	replicas := map[int32]int64{}
+	for name, topic := range img.Topics().All() {
+		n += int64(len(name) + (1+topic.NumPartitions())*entryBytes)
+		for _, p := range topic.Partitions().All() {
+			for _, broker := range p.Replicas {
+				replicas[broker]++
+				fullest = max(fullest, replicas[broker])
+			}
+		}
+	}
+	if !c.opt.Static.HasRole("broker") {
+		fullest = 0
+	}
+	return imageCopies*n + fullest*logBytes
+}
+
+// settingBytes estimates the memory of configurations, quotas, ACLs, credentials and tokens.
+func settingBytes(img *metadata.Image) int64 {
+	n := 0
+	for resource, values := range img.ConfigResources().All() {
+		for name, value := range values.All() {
+			n += entryBytes + len(resource.Name) + len(name) + len(value)
+		}
+	}
+	for entity, quota := range img.ClientQuotas().All() {
+		n += (1 + quota.Values().Len()) * (entryBytes + len(entity))
+	}
+	for _, acl := range img.ACLs().All() {
+		n += entryBytes + len(acl.ResourceName) + len(acl.Principal) + len(acl.Host)
+	}
+	for _, credential := range img.ScramCredentials().All() {
+		n += entryBytes + len(credential.Name) + len(credential.Salt)
+	}
+	for _, token := range img.DelegationTokens().All() {
+		n += entryBytes + len(token.Owner) + len(token.Requester)
+		for _, renewer := range token.Renewers {
+			n += entryBytes + len(renewer)
+		}
+	}
+	return imageCopies * int64(n)
+}

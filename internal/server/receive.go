@@ -1,0 +1,191 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"io"
+	"math"
+	"os"
+	"runtime"
+	"time"
+
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// bodyGrowth is the largest ratio between the buffer of an incomplete body and the bytes that have arrived.
+const bodyGrowth = 4
+
+// errArrived ends the wait for the receiving budget, which a complete body does not need.
+var errArrived = errors.New("the request body is complete")
+
+// receive admits, reads and decodes the next request. After an error no memory is held and no handler has run.
+func (c *conn) receive(key int16, size int) (*Request, error) {
+	r := &Request{
+		Key: key, Size: size, Principal: security.Anonymous, Listener: c.ln.name, Scope: c.ln.scope,
+		ClientAddr: c.ip, ConnID: c.id, SoftwareName: c.software, SoftwareVersion: c.softwareVersion,
+		conn: c, budgets: c.budgetsFor(key),
+	}
+	c.mu.Lock()
+	c.held += size
+	c.mu.Unlock()
+	err := c.readBody(r)
+	if err == nil {
+		err = c.decodeFrame(r)
+	}
+	if err != nil {
+		r.done()
+		return nil, err
+	}
+	return r, nil
+}
+
+// readBody fills r.body and takes the memory for decoding it. That memory is taken only after the last byte has reached
+// this host, so a slow sender never holds it.
+func (c *conn) readBody(r *Request) error {
+	limit := c.srv.opts.RequestMemory
+	if r.fromBroker() {
+		limit = math.MaxInt64
+	}
+	cost, err := decodeCost(r.Key, r.Size, limit)
+	if err != nil {
+		return err
+	}
+	first := min(wire.FrameSizeBytes+r.Size, firstBytes)
+	for c.r.Buffered() < first {
+		if err := c.beforeRead(); err != nil {
+			return err
+		}
+		if _, err := c.r.Peek(first); err != nil {
+			return c.readError(err)
+		}
+	}
+	_, _ = c.r.Discard(wire.FrameSizeBytes) // already buffered
+	if err := c.awaitBody(r); err != nil {
+		return err
+	}
+
+	stage := r.budgets.decoding
+	switch {
+	case r.Key == wire.KeyProduce || r.Key == wire.KeyQuorumPeer:
+		stage = r.budgets.appending
+	case r.Key == wire.KeyApiVersions && cost <= requestAllowance:
+		stage = nil // a broker must be able to identify itself while clients fill the budgets
+	}
+	r.admitted = stage.grant(cost)
+	if err := r.admitted.take(c.ctx, cost, c.checkPeer); err != nil {
+		return err
+	}
+	if cost > DefaultRequestMemory {
+		runtime.GC() // the previous request of this size may not have been collected yet
+	}
+	return c.fill(r, r.Size)
+}
+
+// awaitBody reads into a growing buffer until the rest of the body can be read without blocking.
+func (c *conn) awaitBody(r *Request) error {
+	for arrived := c.arrived(r); arrived < r.Size; arrived = c.arrived(r) {
+		n := r.Size
+		for n/bodyGrowth > arrived {
+			n /= bodyGrowth
+		}
+		if r.receiving == nil {
+			r.receiving = r.budgets.receiving.grant(int64(r.Size))
+		}
+		err := r.receiving.take(c.handling, int64(wire.BufferSize(n)), func() error {
+			if c.arrived(r) >= r.Size {
+				return errArrived
+			}
+			return c.checkPeer()
+		})
+		if err == nil {
+			stop := c.enforceRate(r.receiving, &c.bytesRead, r.Size)
+			err = c.fill(r, n)
+			stop()
+		}
+		if err != nil && !errors.Is(err, errArrived) {
+			return err
+		}
+	}
+	return nil
+}
+
+// arrived returns the bytes that have reached this host from the start of r's body. They may exceed the body.
+func (c *conn) arrived(r *Request) int {
+	n := c.r.Buffered()
+	if r.body != nil {
+		n += len(r.body.B)
+	}
+	if n < r.Size {
+		n += unread(c.nc)
+	}
+	return n
+}
+
+// fill reads until r.body holds n bytes.
+func (c *conn) fill(r *Request, n int) error {
+	if old := r.body; old == nil {
+		r.body = wire.NewBuffer(n)
+	} else if cap(old.B) < n {
+		r.body = wire.NewBuffer(n)
+		r.body.B = append(r.body.B, old.B...)
+		old.Release()
+	}
+	for body := r.body; len(body.B) < n; {
+		if c.r.Buffered() == 0 {
+			if err := c.beforeRead(); err != nil {
+				return err
+			}
+		}
+		read, err := c.r.Read(body.B[len(body.B):n])
+		body.B = body.B[:len(body.B)+read]
+		c.bytesRead.Add(int64(read))
+		if err != nil && len(body.B) < n {
+			return c.readError(err)
+		}
+	}
+	return nil
+}
+
+// beforeRead sets the idle deadline. It fails during shutdown, which does not wait for incomplete requests.
+func (c *conn) beforeRead() error {
+	now := time.Now()
+	c.readBy(now, now.Add(c.srv.opts.MaxIdle), c.srv.opts.MaxIdle)
+	if c.handling.Err() != nil { // checked last: the deadline set by Shutdown may just have been overwritten
+		return context.Cause(c.handling)
+	}
+	return nil
+}
+
+// readError converts the error of a read inside a frame to the reason for closing the connection.
+func (c *conn) readError(err error) error {
+	switch {
+	case errors.Is(err, io.EOF):
+		c.srv.peerClosed(c)
+		return errPeerClosed
+	case !errors.Is(err, os.ErrDeadlineExceeded):
+		return err
+	case c.handling.Err() != nil:
+		return context.Cause(c.handling)
+	}
+	return errIdle
+}
+
+// decodeFrame decodes r.body and moves the request to the handling budget, so that its handler is free to wait. The
+// handlers of Produce and Fetch do the latter themselves; raft messages are only queued.
+func (c *conn) decodeFrame(r *Request) error {
+	r.Received = time.Now()
+	h, rest, err := wire.DecodeRequestHeader(r.body.B, &c.names)
+	if err != nil {
+		return err
+	}
+	r.Version, r.CorrelationID, r.ClientID = h.Version, h.CorrelationID, h.ClientID
+	if !c.ln.handlers.supports(r.Key, r.Version) {
+		return nil
+	}
+	if err := c.decode(r, rest); err != nil || r.Msg == nil || r.Key == wire.KeyQuorumPeer {
+		return err
+	}
+	defer r.releaseAdmission()
+	return r.hold(handlingCost(r), false)
+}

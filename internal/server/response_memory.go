@@ -1,0 +1,106 @@
+package server
+
+import (
+	"context"
+	"runtime"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// maxBuilders limits the responses of one describe or list API that are built at the same time.
+const maxBuilders = 4
+
+// describing wraps the handler of a read-only API whose response can be much larger than its request.
+//
+// The response is charged to the sending budget while it is built (see Request.reserve). If the memory is not available,
+// the partial response is discarded and the handler runs again once it is, so a queued request holds no response. A
+// response above Options.MaxResponse closes the connection.
+func describing(h Handler) Handler {
+	handle := h.Handle
+	// An element exists before it is charged, so the number of builders bounds the uncharged memory.
+	builders := make(chan struct{}, min(2*runtime.GOMAXPROCS(0), maxBuilders))
+	h.Handle = func(r *Request) Response {
+		c := r.conn
+		for {
+			select {
+			case builders <- struct{}{}:
+			case <-r.Context().Done():
+				return CloseConnection(context.Cause(r.Context()))
+			}
+			r.builders, r.responseSize = builders, 0
+			resp := handle(r)
+			if r.responseSize == 0 && resp.msg != nil {
+				r.reserve(resp.msg)
+			}
+			r.leaveBuilders()
+			if r.responseSize <= max(r.reserved, responseAllowance) {
+				resp.size = r.responseSize
+				return resp
+			}
+			if most := c.srv.opts.MaxResponse; r.responseSize > most {
+				return CloseConnection(&TooCostlyError{Key: r.Key, Size: r.Size, Cost: r.responseSize, Max: most})
+			}
+			if err := r.awaitSending(r.responseClass()); err != nil {
+				return CloseConnection(err)
+			}
+		}
+	}
+	return h
+}
+
+// large is reply for an API that needs describing.
+func large[Req kmsg.Request, Resp kmsg.Response](b *BrokerAPI, handle func(*brokerAPI, *Request, Req) Resp) Handler {
+	return describing(reply(b, handle))
+}
+
+// leaveBuilders lets another request of the API build its response. A handler calls it before a long wait.
+func (r *Request) leaveBuilders() {
+	if r.builders != nil {
+		<-r.builders
+		r.builders = nil
+	}
+}
+
+// reserve charges the element of a response that part points to. If it returns false, the handler must return; its
+// response is discarded. Handlers that describe each entry of the request call it for every element, since entries can
+// repeat. The response of a handler that never calls it is charged as a whole.
+func (r *Request) reserve(part any) bool {
+	r.responseSize += sizeOf(part)
+	return r.responseSize <= max(r.reserved, responseAllowance) ||
+		r.responseSize <= r.conn.srv.opts.MaxResponse && r.trySending(r.responseClass())
+}
+
+// responseClass returns the upper bound of the size class of the response being built.
+func (r *Request) responseClass() int64 {
+	switch {
+	case r.responseSize <= smallClass:
+		return smallClass
+	case r.responseSize <= mediumClass:
+		return mediumClass
+	}
+	return r.conn.srv.opts.MaxResponse
+}
+
+// trySending reserves n bytes in total for the response if that needs no waiting.
+func (r *Request) trySending(n int64) bool {
+	if n <= max(r.reserved, responseAllowance) {
+		return true
+	}
+	r.sending.release()
+	r.sending, r.reserved = r.budgets.sending.grant(n), 0
+	if !r.sending.try(n) {
+		r.sending = nil
+		return false
+	}
+	r.reserved = n
+	return true
+}
+
+// awaitSending reserves n bytes in total for the response. It fails if the connection ends first.
+func (r *Request) awaitSending(n int64) error {
+	if r.trySending(n) {
+		return nil
+	}
+	r.sending, r.reserved = r.budgets.sending.grant(n), n
+	return r.sending.take(r.conn.ctx, n, r.conn.checkPeer)
+}
