@@ -3,6 +3,7 @@ package consumer
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -44,14 +45,16 @@ func fetchOf(b []byte) *Fetch {
 	return f
 }
 
-func TestRecordsCostNoAllocation(t *testing.T) {
+func TestReusedRecordsCostNoAllocation(t *testing.T) {
 	// A walk over batches, plain and compressed, allocates nothing for a record: the count is the same for ten times as many.
 	for _, codec := range []record.Codec{record.None, record.LZ4, record.Snappy} {
 		few, many := batchesOf(4, 100, codec), batchesOf(4, 1000, codec)
 		allocations := func(b []byte) float64 {
 			return testing.AllocsPerRun(20, func() {
 				n := 0
-				for r := range fetchOf(b).Records() {
+				f := fetchOf(b)
+				f.c.o.ReuseRecords = true
+				for r := range f.Records() {
 					n += len(r.Value) + len(r.Headers)
 				}
 				if n == 0 {
@@ -66,11 +69,11 @@ func TestRecordsCostNoAllocation(t *testing.T) {
 }
 
 func TestRecordsAreWhatWasWritten(t *testing.T) {
-	// Offsets, epochs, times, keys, values and headers come as they were written; a clone lasts.
+	// Offsets, epochs, times, keys, values and headers come as they were written; records are safe to keep.
 	t.Parallel()
 	var kept []*Record
 	for r := range fetchOf(batchesOf(2, 3, record.Zstd)).Records() {
-		kept = append(kept, r.Clone())
+		kept = append(kept, r)
 	}
 	if len(kept) != 6 {
 		t.Fatalf("%d records", len(kept))
@@ -83,6 +86,33 @@ func TestRecordsAreWhatWasWritten(t *testing.T) {
 	}
 	if _, ok := kept[0].Header("other"); ok {
 		t.Error("a header that is not there")
+	}
+}
+
+func TestKeptRecordsDoNotShareWritableMemory(t *testing.T) {
+	t.Parallel()
+	for _, codec := range []record.Codec{record.None, record.LZ4, record.Zstd} {
+		var kept, want []*Record
+		for r := range fetchOf(batchesOf(3, 1000, codec)).Records() {
+			kept, want = append(kept, r), append(want, r.Clone())
+		}
+		for _, r := range kept {
+			_, _, _ = append(r.Key, 0xff), append(r.Value, 0xff), append(r.Headers, Header{})
+		}
+		if !reflect.DeepEqual(kept, want) {
+			t.Errorf("%v: kept records have changed", codec)
+		}
+	}
+}
+
+func TestCommitByNameChecksTheTopicIDFirst(t *testing.T) {
+	t.Parallel()
+	s, r := at1000(t, nil) // its brokers lack OffsetCommit v10
+	r.Pause(tp0)
+	s.set(func() { s.id = [16]byte{2} })
+	err := r.CommitRecords(t.Context(), &Record{Topic: "t", Offset: 999, LeaderEpoch: epoch(5), topicID: [16]byte{1}})
+	if !errors.Is(err, ErrStalePosition) {
+		t.Errorf("commit for the deleted topic: %v", err)
 	}
 }
 
@@ -139,7 +169,7 @@ func TestDamageIsNamedAndPassedByNothing(t *testing.T) {
 	s := script(t, 1)
 	s.set(func() { s.logs[0].elect(1, 5, []reign{{5, 0}}, 300) })
 	s.answer[1] = s.damage(100)
-	r := s.read(func(o *Options) { reset(o, Earliest) })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	if got := r.upTo(100); len(got) != 100 {
 		t.Errorf("%d records before the damage", len(got))
 	}
@@ -243,7 +273,7 @@ func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
 		s.logs = append(s.logs, &scriptedLog{lso: -1, replica: -1})
 		s.logs[1].elect(1, 5, []reign{{5, 0}}, 0)
 	})
-	r := s.read(func(o *Options) { reset(o, Earliest); o.MaxPartitionFetchBytes = 1 })
+	r := s.read(func(o *Options) { reset(o, ResetEarliest); o.MaxPartitionFetchBytes = 1 })
 	idle := TopicPartition{tp0.Topic, 1}
 	if err := r.Assign(tp0, idle); err != nil {
 		t.Fatal(err)

@@ -54,6 +54,10 @@ func systemMemoryLimit(root fs.FS) int64 {
 	return limit
 }
 
+// connectionMemory is the part of the memory limit, in bytes, for which one connection is accepted. An idle connection
+// takes about a third of it.
+const connectionMemory = 64 << 10
+
 // memoryBudgets are the bounds, in bytes, of the memory that clients can make a node use.
 type memoryBudgets struct{ requests, response, groups, transactions, sessions int64 }
 

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -22,8 +23,9 @@ type CreatedTopic struct {
 	TopicID           metadata.UUID
 	NumPartitions     int32
 	ReplicationFactor int16
-	// Configs are the effective settings, by name.
-	Configs []config.Entry
+	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which keeps
+	// the most expensive part of a large request off the controller's.
+	Configs func() []config.Entry
 	Err     *Error
 }
 
@@ -105,8 +107,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 		batch = append(batch, o.newPartition(id, int32(i), replicas))
 	}
 	o.add(batch...)
+	c, img := o.c, o.c.img
 	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)), ReplicationFactor: int16(len(partitions[0])),
-		Configs: o.c.layers(o.img).DescribeTopic(overrides)}, nil
+		Configs: func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
 }
 
 func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
@@ -124,7 +127,7 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 			return nil, nil, faultf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
 		}
 	}
-	if err := config.ValidateTopic(overrides); err != nil {
+	if err := cmp.Or(config.ValidateTopic(overrides), checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
 		return nil, nil, faultf(ErrInvalidConfig, "%v", err)
 	}
 	return overrides, recs, nil

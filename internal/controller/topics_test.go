@@ -160,7 +160,7 @@ func TestM045_create_topics(t *testing.T) {
 	if !errors.Is(r.Topics[0].Err, ErrInvalidReplicaAssignment) {
 		t.Error(r.Topics[0].Err)
 	}
-	for _, e := range r.Topics[1].Configs {
+	for _, e := range r.Topics[1].Configs() {
 		if e.Name == "retention.ms" && *e.Value != "7" {
 			t.Error("effective settings lack the override")
 		}

@@ -143,9 +143,10 @@ func (r *Request) releaseRequest() {
 	r.handling, r.allowance = nil, 0
 }
 
-// A transfer is too slow if, in two consecutive periods of rateInterval, it ran at a rate at which it would take longer
-// than transferTime in total.
+// A transfer is too slow if, in slowPeriods consecutive periods of rateInterval, it ran at a rate at which it would take
+// longer than transferTime in total.
 const (
+	slowPeriods  = 3
 	rateInterval = 500 * time.Millisecond
 	transferTime = 10 * time.Second
 )
@@ -157,21 +158,23 @@ func (c *conn) enforceRate(g *grant, moved *atomic.Int64, size int) (stop func()
 		return func() {}
 	}
 	var stopped atomic.Bool
-	var schedule func(wasSlow bool) *time.Timer
-	schedule = func(wasSlow bool) *time.Timer {
+	var schedule func(periodsLeft int) *time.Timer
+	schedule = func(periodsLeft int) *time.Timer {
 		before := moved.Load()
 		return time.AfterFunc(rateInterval, func() {
 			slow := (moved.Load()-before)*int64(transferTime/rateInterval) < int64(size)
 			switch {
 			case stopped.Load():
-			case slow && wasSlow && g.contended():
+			case !slow, moved == &c.bytesRead && unread(c.nc) >= firstBytes: // in the latter case this node is behind
+				schedule(slowPeriods)
+			case periodsLeft <= 1 && g.contended():
 				c.kill(errTooSlow)
 			default:
-				schedule(slow)
+				schedule(periodsLeft - 1)
 			}
 		})
 	}
-	first := schedule(false)
+	first := schedule(slowPeriods)
 	return func() {
 		stopped.Store(true)
 		first.Stop()

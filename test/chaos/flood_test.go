@@ -91,21 +91,6 @@ func (n *node) createTopic(topic string, partitions int32) {
 	}
 }
 
-// fillEach writes a record of size random bytes to each partition.
-func (n *node) fillEach(topic string, partitions int32, size int) {
-	n.t.Helper()
-	c := n.client(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	value := make([]byte, size)
-	for i := range value {
-		value[i] = byte(rand.Uint32())
-	}
-	for p := range partitions {
-		if err := c.ProduceSync(n.t.Context(), &kgo.Record{Topic: topic, Partition: p, Value: value}).FirstErr(); err != nil {
-			n.t.Fatal(err)
-		}
-	}
-}
-
 // fill writes count records of size random bytes.
 func (n *node) fill(topic string, count, size int) {
 	n.t.Helper()
@@ -129,16 +114,6 @@ func (n *node) ask(req kmsg.Request) (kmsg.Response, error) {
 	}
 	defer c.Close()
 	return c.Request(req)
-}
-
-// abandon sends one request and goes, without its answer, once the node has had time to begin with it.
-func (n *node) abandon(req kmsg.Request, stay time.Duration) error {
-	c, err := n.send(frameOf(req))
-	if err != nil {
-		return err
-	}
-	time.Sleep(stay)
-	return c.Close()
 }
 
 func (n *node) send(frame []byte) (net.Conn, error) {

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -77,7 +78,7 @@ func (l *load) startWriter(prefix string) {
 func (l *load) startReader(group string) {
 	seen, next, rebalanced := map[int64]string{}, int64(0), false
 	l.seen = append(l.seen, seen)
-	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.Earliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
+	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.ResetEarliest, CheckOnFetch: true, Logger: slog.New(slog.DiscardHandler),
 		OnReset: func(e consumer.ResetEvent) {
 			if e.Cause != consumer.CauseNoCommit {
 				l.t.Errorf("reader %q: %v", group, e)
@@ -98,6 +99,9 @@ func (l *load) startReader(group string) {
 	l.readers.Go(func() {
 		defer reader.Close(ctx)
 		for r, err := range reader.Records(ctx) {
+			if errors.As(err, new(*consumer.CommitError)) || errors.Is(err, consumer.ErrUnavailable) {
+				continue // expected while nodes are down
+			}
 			if err != nil {
 				if ctx.Err() == nil {
 					l.t.Errorf("reader %q: %v", group, err)
