@@ -17,7 +17,8 @@ const (
 )
 
 const (
-	// pollInterval is how often a request that is queued for memory checks its connection and tries preemption.
+	// pollInterval is when a request that is queued for memory first checks its connection and retries preemption. It
+	// doubles up to peerCheck, because thousands of requests may be queued.
 	pollInterval = 50 * time.Millisecond
 	// preemptAfter is how long a request other than a long poll may keep memory that other requests are queued for.
 	preemptAfter = 3 * time.Second
@@ -114,7 +115,8 @@ func (g *grant) take(ctx context.Context, n int64, check func() error) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	var err error
-	for err == nil {
+	for interval := pollInterval; err == nil; interval = min(2*interval, peerCheck) {
+		ticker.Reset(interval)
 		l.preempt(n)
 		select {
 		case <-g.ready:
