@@ -21,7 +21,8 @@ const (
 	// doubles up to peerCheck, because thousands of requests may be queued.
 	pollInterval = 50 * time.Millisecond
 	// preemptAfter is how long a request other than a long poll may keep memory that other requests are queued for.
-	preemptAfter = 3 * time.Second
+	// It exceeds the default offsets.commit.timeout.ms, so that a burst of commits is slowed down and not failed.
+	preemptAfter = 10 * time.Second
 )
 
 // A budget bounds the memory of one stage of request processing. It has a lane for each size class, so requests never

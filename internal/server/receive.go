@@ -5,8 +5,10 @@ import (
 	"errors"
 	"io"
 	"math"
+	"net"
 	"os"
 	"runtime"
+	"syscall"
 	"time"
 
 	"github.com/stelelog/stele/internal/security"
@@ -92,7 +94,11 @@ func (c *conn) awaitBody(r *Request) error {
 		if r.receiving == nil {
 			r.receiving = r.budgets.receiving.grant(int64(r.Size))
 		}
-		err := r.receiving.take(c.handling, int64(wire.BufferSize(n)), func() error {
+		memory := int64(wire.BufferSize(n))
+		if !r.receiving.try(memory) && r.Size <= mediumClass {
+			growReceiveBuffer(c.nc, r.Size)
+		}
+		err := r.receiving.take(c.handling, memory, func() error {
 			if c.arrived(r) >= r.Size {
 				return errArrived
 			}
@@ -108,6 +114,22 @@ func (c *conn) awaitBody(r *Request) error {
 		}
 	}
 	return nil
+}
+
+// growReceiveBuffer asks the kernel to buffer n bytes, so that a fast sender can complete its request and pass a queue of
+// slow ones. Linux grows the buffer to fit the low-water mark; unlike SO_RCVBUF, that leaves automatic tuning on and
+// respects socket.receive.buffer.bytes. Where it has no effect, the request waits for its turn.
+func growReceiveBuffer(nc net.Conn, n int) {
+	tcp, ok := nc.(*net.TCPConn)
+	if !ok {
+		return
+	}
+	if raw, err := tcp.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { // these calls fail only on a closed socket
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, 2*n)
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_RCVLOWAT, 1)
+		})
+	}
 }
 
 // arrived returns the bytes that have reached this host from the start of r's body. They may exceed the body.

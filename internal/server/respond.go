@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -26,6 +27,8 @@ func (c *conn) write(r *Request) error {
 		defer r.resp.release()
 	}
 	switch {
+	case c.ctx.Err() != nil: // the handler was interrupted, and its error code would mislead the client
+		return context.Cause(c.ctx)
 	case r.resp.msg != nil:
 		return c.writeMessage(r)
 	case r.resp.segments != nil:

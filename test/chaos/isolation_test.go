@@ -55,7 +55,9 @@ func TestClientIsolation(t *testing.T) {
 	for _, key := range slices.Sorted(maps.Keys(c.served)) {
 		c.beside(t, "amplify "+key.Name(), victim, func(t *testing.T) { c.amplify(t, key, scale) })
 	}
-	c.beside(t, "slow senders", victim, func(t *testing.T) { c.sendSlowly(t, scale) })
+	largest := c.request(kmsg.Produce,
+		fields{"Version": 9, "Topic": "victim", "Acks": -1, "Records": batchOf(1, 1_000_000, 0)})
+	c.beside(t, "slow senders", append(victim, largest), func(t *testing.T) { c.sendSlowly(t, scale) })
 	c.beside(t, "slow readers", victim, func(t *testing.T) { c.readSlowly(t, scale) })
 	c.beside(t, "long polls", victim, func(t *testing.T) { c.pollForever(t, scale) })
 	c.beside(t, "growing state", victim, c.growState)
@@ -199,6 +201,9 @@ func (c *limitedCluster) sendSlowly(t *testing.T, scale int) {
 		for size, conns := range sizes {
 			frame := framed(append(header(key.Int16(), c.versions[key], false), make([]byte, size)...))
 			starts := [][]byte{frame[:min(size/2, 5000)], frame[:size-100]}
+			if key == kmsg.Produce {
+				starts = append(starts, frame[:size/3])
+			}
 			for _, addr := range addrs {
 				streams[addr] = append(streams[addr], slices.Repeat(starts, conns*scale)...)
 			}
