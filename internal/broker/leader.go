@@ -80,6 +80,7 @@ func (l *leaderEndpoint) connect(ctx context.Context) error {
 		ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID), ReceiveBuffer: l.o.ReceiveBuffer,
 		// A leader returns the first batch whatever its size (KIP-74), so no local setting bounds the response.
 		MaxFrame: math.MaxInt32,
+		Broker:   l.broker.identity(),
 	})
 	if err != nil {
 		return err

@@ -23,8 +23,9 @@ type CreatedTopic struct {
 	TopicID           metadata.UUID
 	NumPartitions     int32
 	ReplicationFactor int16
-	// Configs are the effective settings, by name.
-	Configs []config.Entry
+	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which keeps
+	// the most expensive part of a large request off the controller's.
+	Configs func() []config.Entry
 	Err     *Error
 }
 
@@ -73,7 +74,10 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	if c.createsCoordinatorTopic(req) {
+		return o.result(true, reply)
+	}
+	return o.boundedResult(reply)
 }
 
 func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) {
@@ -92,6 +96,7 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 		return CreatedTopic{}, err
 	}
 	id := o.c.newTopicID()
+	o.noteMetricName(t.Topic)
 	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id})
 	o.add(recs...)
 	if _, set := overrides["min.insync.replicas"]; set && o.img.ELREnabled() {
@@ -102,8 +107,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic) (CreatedTopic, *Error) 
 		batch = append(batch, o.newPartition(id, int32(i), replicas))
 	}
 	o.add(batch...)
+	c, img := o.c, o.c.img
 	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)), ReplicationFactor: int16(len(partitions[0])),
-		Configs: o.c.layers(o.img).DescribeTopic(overrides)}, nil
+		Configs: func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
 }
 
 func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
@@ -156,13 +162,23 @@ func (o *op) checkName(name string) *Error {
 		return nil
 	}
 	// Metrics read . as _, so two such names must not differ in this alone.
-	plain := strings.ReplaceAll(name, ".", "_")
-	for other := range o.img.Topics().All() {
-		if len(other) == len(name) && strings.ReplaceAll(other, ".", "_") == plain {
-			return faultf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+	if o.metricNames == nil {
+		o.metricNames = map[string]string{}
+		for other := range o.img.Topics().All() {
+			o.noteMetricName(other)
 		}
 	}
+	if other, taken := o.metricNames[strings.ReplaceAll(name, ".", "_")]; taken {
+		return faultf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+	}
 	return nil
+}
+
+// noteMetricName makes checkName aware of a topic.
+func (o *op) noteMetricName(topic string) {
+	if strings.ContainsAny(topic, "._") {
+		o.metricNames[strings.ReplaceAll(topic, ".", "_")] = topic
+	}
 }
 
 // planPartitions decides the replicas of a new topic's partitions.
@@ -383,7 +399,7 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
 func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {

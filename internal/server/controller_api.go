@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -28,6 +29,7 @@ type ControllerAPI struct {
 	host      *quorum.Host
 	node      ControllerNode
 	watch     *brokerWatch
+	adminSlot chan struct{} // held by the administrative request that is queued for the controller
 }
 
 // ControllerNode is what a controller knows of the process it runs in.
@@ -47,7 +49,9 @@ type ControllerNode struct {
 
 // NewControllerAPI makes an API that is not open yet: requests wait.
 func NewControllerAPI(clusterID string) *ControllerAPI {
-	return &ControllerAPI{opened: make(chan struct{}), clusterID: clusterID, watch: newBrokerWatch()}
+	return &ControllerAPI{
+		opened: make(chan struct{}), clusterID: clusterID, watch: newBrokerWatch(), adminSlot: make(chan struct{}, 1),
+	}
 }
 
 // Close ends what the API has begun of itself, and waits for it.
@@ -133,7 +137,6 @@ var clusterHandlers = map[int16]controllerHandler{
 // Handlers are the APIs of a controller listener.
 func (a *ControllerAPI) Handlers() []Handler {
 	handlers := []Handler{
-		a.on(wire.KeyFetch, (*ControllerAPI).fetchMetadata),
 		a.on(int16(kmsg.DescribeCluster), func(a *ControllerAPI, r *Request) Response { return Reply(a.describeCluster(r)) }),
 		a.on(int16(kmsg.DescribeACLs), (*ControllerAPI).describeACLs),
 		a.on(int16(kmsg.DescribeUserSCRAMCredentials), func(a *ControllerAPI, r *Request) Response { return a.answer(r, (*ControllerAPI).describeScram) }),
@@ -142,6 +145,10 @@ func (a *ControllerAPI) Handlers() []Handler {
 			return Reply(a.describeConfigs(r, r.Msg.(*kmsg.DescribeConfigsRequest)))
 		}),
 	}
+	for i := range handlers {
+		handlers[i] = describing(handlers[i])
+	}
+	handlers = append(handlers, a.on(wire.KeyFetch, (*ControllerAPI).fetchMetadata))
 	for key, handle := range forwardableHandlers {
 		handlers = append(handlers, a.on(key, func(a *ControllerAPI, r *Request) Response { return a.answer(r, handle) }))
 	}
@@ -186,11 +193,25 @@ func (a *ControllerAPI) on(key int16, handle func(a *ControllerAPI, r *Request) 
 }
 
 // do runs one request on the controller. T is its reply.
+//
+// Administrative requests enter the controller's queue one at a time. They run on the goroutine that drives raft, and a
+// batch of large ones would delay its heartbeats until another controller is elected. The slot is not held while the
+// records are replicated.
 func do[T any](a *ControllerAPI, r *Request, request func(c *controller.Controller, at controller.At) controller.Result) (T, error) {
 	var none T
 	ctx, cancel := patience(r)
 	defer cancel()
+	release := func() {}
+	if r.budgets == r.conn.srv.traffic.admin {
+		select {
+		case a.adminSlot <- struct{}{}:
+			release = sync.OnceFunc(func() { <-a.adminSlot })
+			defer release()
+		case <-ctx.Done(): // Do reports it, and does not run the request
+		}
+	}
 	reply, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+		defer release()
 		return request(c, controller.At{Now: now, Next: next}), nil
 	})
 	if err != nil {
@@ -252,9 +273,10 @@ func (a *ControllerAPI) fetchMetadata(r *Request) Response {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return Reply(resp)
 	}
-	if req.MaxWaitMillis > 0 && !r.Park(fetchParked) {
-		req.MaxWaitMillis = 0
+	if err := r.hold(fetchCost(r), true); err != nil {
+		return CloseConnection(err)
 	}
+	r.ReleaseBody()
 	return Reply(a.host.Fetch(r.Context(), req, r.Listener))
 }
 
