@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/vfs"
@@ -180,7 +181,7 @@ func roomToStart(fsys vfs.FS, dir string, formatted bool) error {
 	at := filepath.Clean(dir)
 	least := int64(leastRoom)
 	if formatted {
-		least = leastRoomAgain - log.Ballast(fsys, dir)
+		least = leastRoomAgain - diskspace.Ballast(fsys, dir)
 	}
 	for {
 		_, usable, err := fsys.Usage(at)

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // inSyncChanges asks the controller for changes of in-sync sets: AlterPartition (KIP-497, KIP-903). What comes in while
@@ -24,8 +24,8 @@ type inSyncChanges struct {
 }
 
 type inSyncChange struct {
-	change replica.AlterPartition
-	done   func(replica.AlterOutcome, replica.LeaderAndISR)
+	change core.AlterPartition
+	done   func(core.AlterOutcome, core.LeaderAndISR)
 }
 
 func newInSyncChanges(id int32) *inSyncChanges {
@@ -33,7 +33,7 @@ func newInSyncChanges(id int32) *inSyncChanges {
 }
 
 // AlterPartition asks for a change and returns at once; done is called with the answer. It is what replica.Options wants.
-func (b *Broker) AlterPartition(topic metadata.UUID, change replica.AlterPartition, done func(replica.AlterOutcome, replica.LeaderAndISR)) {
+func (b *Broker) AlterPartition(topic metadata.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 	b.inSync.add(replicaPlace{topic, change.Partition}, inSyncChange{change, done})
 }
 
@@ -100,7 +100,7 @@ func (c *inSyncChanges) send(ctx context.Context, batch map[replicaPlace]inSyncC
 					place := replicaPlace{topic.TopidID, p.Partition}
 					if one, ok := batch[place]; ok {
 						delete(batch, place)
-						one.done(replica.AlterOutcomeOf(p.ErrorCode), replica.LeaderAndISR{
+						one.done(core.AlterOutcomeOf(p.ErrorCode), core.LeaderAndISR{
 							Leader: p.LeaderID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch, ISR: p.ISR, Recovering: p.LeaderRecoveryState == 1,
 						})
 					}
@@ -109,7 +109,7 @@ func (c *inSyncChanges) send(ctx context.Context, batch map[replicaPlace]inSyncC
 		}
 	}
 	for _, one := range batch {
-		one.done(replica.AlterRetriable, replica.LeaderAndISR{})
+		one.done(core.AlterRetriable, core.LeaderAndISR{})
 	}
 }
 

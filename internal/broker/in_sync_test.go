@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Many changes of in-sync sets at a time, as when a broker is lost that had thousands of partitions, go in requests of which
@@ -32,8 +32,8 @@ func TestInSyncChangesGoInParts(t *testing.T) {
 	}
 	answered := 0
 	for i := range int32(all) {
-		c.add(replicaPlace{metadata.UUID{1}, i}, inSyncChange{replica.AlterPartition{Partition: i}, func(outcome replica.AlterOutcome, _ replica.LeaderAndISR) {
-			if answered++; outcome != replica.AlterRetriable {
+		c.add(replicaPlace{metadata.UUID{1}, i}, inSyncChange{core.AlterPartition{Partition: i}, func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
+			if answered++; outcome != core.AlterRetriable {
 				t.Errorf("outcome %v", outcome)
 			}
 			if answered == all {
@@ -53,7 +53,7 @@ func TestALateRetryDisplacesNoChange(t *testing.T) {
 	t.Parallel()
 	c := newInSyncChanges(1)
 	for _, epoch := range []int32{3, 4, 3} {
-		c.add(replicaPlace{}, inSyncChange{change: replica.AlterPartition{PartitionEpoch: epoch}})
+		c.add(replicaPlace{}, inSyncChange{change: core.AlterPartition{PartitionEpoch: epoch}})
 	}
 	if got := c.take()[replicaPlace{}].change; got.PartitionEpoch != 4 {
 		t.Errorf("asked for %+v", got)

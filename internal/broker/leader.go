@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -146,7 +147,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 		case errors.Is(err, kerr.InvalidFetchSessionEpoch), errors.Is(err, kerr.FetchSessionTopicIDError):
 			return nil, nil
 		}
-		return nil, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return nil, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	if l.session = answer.SessionID; l.session == 0 {
 		l.forgetSession() // the leader keeps none for us
@@ -159,7 +160,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 			f := replica.Followed{TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset, Records: p.RecordBatches}
 			f.Err = followError(p.ErrorCode)
 			if f.Diverging = p.DivergingEpoch.Epoch >= 0; f.Diverging {
-				f.DivergingEpoch = replica.OffsetAndEpoch{Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch}
+				f.DivergingEpoch = core.OffsetAndEpoch{Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch}
 			}
 			out = append(out, f)
 		}
@@ -218,8 +219,8 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 }
 
 // Offset is replica.Leader's.
-func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (replica.OffsetAndEpoch, error) {
-	unknown := replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = l.broker.opts.NodeID
 	p := kmsg.NewListOffsetsRequestTopicPartition()
@@ -229,19 +230,19 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	req.Topics = append(req.Topics, t)
 	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
-		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	answer := resp.(*kmsg.ListOffsetsResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", replica.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.Offset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
 // EndOffset is replica.Leader's.
-func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (replica.OffsetAndEpoch, error) {
-	unknown := replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	if epoch < 0 {
 		return unknown, nil // nobody knows where that ends; some brokers would answer nonsense to -2
 	}
@@ -254,19 +255,19 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	req.Topics = append(req.Topics, t)
 	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
-		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	answer := resp.(*kmsg.OffsetForLeaderEpochResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", replica.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
 // known is an offset and an epoch of an answer, in which every negative number is unknown.
-func known(offset int64, epoch int32) replica.OffsetAndEpoch {
-	return replica.OffsetAndEpoch{Offset: max(offset, replica.NoOffset), Epoch: max(epoch, replica.NoEpoch)}
+func known(offset int64, epoch int32) core.OffsetAndEpoch {
+	return core.OffsetAndEpoch{Offset: max(offset, core.NoOffset), Epoch: max(epoch, core.NoEpoch)}
 }
 
 // followError is what a leader's code for a partition means to its follower.
@@ -276,23 +277,23 @@ func followError(code int16) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		return replica.ErrOffsetOutOfRange
+		return core.ErrOffsetOutOfRange
 	case errors.Is(err, kerr.CorruptMessage), errors.Is(err, kerr.InvalidRecord):
-		return fmt.Errorf("%w: %w", replica.ErrCorrupt, err)
+		return fmt.Errorf("%w: %w", core.ErrCorrupt, err)
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return replica.ErrUnknownTopicOrPartition
+		return core.ErrUnknownTopicOrPartition
 	case errors.Is(err, kerr.UnknownTopicID):
-		return replica.ErrUnknownTopicID
+		return core.ErrUnknownTopicID
 	case errors.Is(err, kerr.InconsistentTopicID):
-		return replica.ErrInconsistentTopicID
+		return core.ErrInconsistentTopicID
 	case errors.Is(err, kerr.NotLeaderForPartition):
-		return replica.ErrNotLeaderOrFollower
+		return core.ErrNotLeaderOrFollower
 	case errors.Is(err, kerr.FencedLeaderEpoch):
-		return replica.ErrFencedLeaderEpoch
+		return core.ErrFencedLeaderEpoch
 	case errors.Is(err, kerr.UnknownLeaderEpoch):
-		return replica.ErrUnknownLeaderEpoch
+		return core.ErrUnknownLeaderEpoch
 	case errors.Is(err, kerr.OffsetMovedToTieredStorage):
-		return replica.ErrOffsetMovedToTieredStorage
+		return core.ErrOffsetMovedToTieredStorage
 	}
-	return fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+	return fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 }

@@ -14,8 +14,10 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/txn"
 	"github.com/stelelog/stele/internal/wire"
@@ -83,7 +85,7 @@ func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerificatio
 	answers := c.Verify(ctx, v)
 	for i, err := range answers {
 		if errors.Is(err, ErrTxnNetwork) || errors.Is(err, coordinator.ErrLoading) || errors.Is(err, shard.ErrCoordinatorNotAvailable) || errors.Is(err, shard.ErrNotCoordinator) {
-			answers[i] = errors.Join(replica.ErrTxnUnverified, err)
+			answers[i] = errors.Join(core.ErrTxnUnverified, err)
 		}
 	}
 	return answers
@@ -158,7 +160,7 @@ func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) 
 func verifyError(err error) error {
 	switch {
 	case errors.Is(err, txn.ErrProducerFenced):
-		return errors.Join(log.ErrInvalidProducerEpoch, err)
+		return errors.Join(producer.ErrInvalidProducerEpoch, err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return errors.Join(ErrTxnNetwork, err)
 	}
@@ -337,7 +339,7 @@ func addError(code int16) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch):
-		return log.ErrInvalidProducerEpoch
+		return producer.ErrInvalidProducerEpoch
 	case errors.Is(err, kerr.TransactionAbortable):
 		return txn.ErrTransactionAbortable
 	case errors.Is(err, kerr.ConcurrentTransactions):
@@ -353,7 +355,7 @@ func addError(code int16) error {
 	case errors.Is(err, kerr.NotCoordinator):
 		return shard.ErrNotCoordinator
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		return log.ErrInvalidTxnState
+		return producer.ErrInvalidTxnState
 	}
 	return errors.Join(ErrTxnNetwork, err)
 }
@@ -425,7 +427,7 @@ func markerOutcome(err error) coordinator.MarkerOutcome {
 	case err == nil, errors.Is(err, kerr.UnsupportedForMessageFormat), errors.Is(err, kerr.UnsupportedVersion):
 		return coordinator.MarkerWritten
 	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.TransactionCoordinatorFenced),
-		errors.Is(err, log.ErrInvalidProducerEpoch), errors.Is(err, log.ErrCoordinatorFenced):
+		errors.Is(err, producer.ErrInvalidProducerEpoch), errors.Is(err, producer.ErrCoordinatorFenced):
 		return coordinator.MarkerRefused
 	}
 	return coordinator.MarkerRetry
@@ -449,7 +451,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 	errs := make([][]error, len(markers))
 	if ctx.Err() != nil { // whoever asked is gone, or sends them again: a marker that comes late could meet the next transaction
 		for i, m := range markers {
-			errs[i] = slices.Repeat([]error{replica.ErrTimedOut}, len(m.Partitions))
+			errs[i] = slices.Repeat([]error{core.ErrTimedOut}, len(m.Partitions))
 		}
 		return errs
 	}
@@ -488,7 +490,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 				}
 			case <-ctx.Done():
 				for _, at := range placesOf[v2] {
-					errs[at.marker][at.partition] = replica.ErrTimedOut
+					errs[at.marker][at.partition] = core.ErrTimedOut
 				}
 			}
 		})

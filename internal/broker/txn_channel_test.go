@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/coordinator"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/txn"
 )
 
@@ -22,7 +22,7 @@ func TestAppendMarkersTooLate(t *testing.T) {
 			t.Fatalf("%v", got)
 		}
 		for _, err := range got[i] {
-			if !errors.Is(err, replica.ErrTimedOut) {
+			if !errors.Is(err, core.ErrTimedOut) {
 				t.Error(err)
 			}
 		}

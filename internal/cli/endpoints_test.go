@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // leaderContract asks an endpoint what fetchers ask, and says what it answers.
@@ -25,13 +26,13 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	q := replica.FollowQuery{Topic: topic, TopicID: p.TopicID(), Partition: 0}
-	say := func(what string, at replica.OffsetAndEpoch, err error) {
+	say := func(what string, at core.OffsetAndEpoch, err error) {
 		switch {
-		case errors.Is(err, replica.ErrFencedLeaderEpoch):
+		case errors.Is(err, core.ErrFencedLeaderEpoch):
 			answers = append(answers, what+": fenced")
-		case errors.Is(err, replica.ErrUnknownLeaderEpoch):
+		case errors.Is(err, core.ErrUnknownLeaderEpoch):
 			answers = append(answers, what+": unknown epoch")
-		case errors.Is(err, replica.ErrUnknownTopicOrPartition):
+		case errors.Is(err, core.ErrUnknownTopicOrPartition):
 			answers = append(answers, what+": unknown partition")
 		case err != nil:
 			answers = append(answers, what+": "+err.Error())
@@ -42,8 +43,8 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 	for _, of := range []struct {
 		what string
 		ts   int64
-	}{{"earliest", replica.EarliestTimestamp}, {"latest", replica.LatestTimestamp}, {"earliest local", replica.EarliestLocalTimestamp},
-		{"earliest pending upload", replica.EarliestPendingUploadTimestamp}} {
+	}{{"earliest", core.EarliestTimestamp}, {"latest", core.LatestTimestamp}, {"earliest local", core.EarliestLocalTimestamp},
+		{"earliest pending upload", core.EarliestPendingUploadTimestamp}} {
 		q.CurrentLeaderEpoch = current
 		at, err := l.Offset(ctx, q, of.ts)
 		say(of.what, at, err)
@@ -57,13 +58,13 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 			continue
 		}
 		q.CurrentLeaderEpoch = wrong
-		at, err := l.Offset(ctx, q, replica.LatestTimestamp)
+		at, err := l.Offset(ctx, q, core.LatestTimestamp)
 		say(fmt.Sprintf("latest, asked in %d", wrong), at, err)
 		at, err = l.EndOffset(ctx, q, 0)
 		say(fmt.Sprintf("end of 0, asked in %d", wrong), at, err)
 	}
 	q.CurrentLeaderEpoch, q.Partition = current, 99
-	at, err := l.Offset(ctx, q, replica.LatestTimestamp)
+	at, err := l.Offset(ctx, q, core.LatestTimestamp)
 	say("no such partition", at, err)
 	at, err = l.EndOffset(ctx, q, 0)
 	say("end of 0 of no such partition", at, err)
@@ -78,7 +79,7 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 		case len(got) == 0:
 			answers = append(answers, what+": nothing")
 		case got[0].Err != nil:
-			say(what, replica.OffsetAndEpoch{}, got[0].Err)
+			say(what, core.OffsetAndEpoch{}, got[0].Err)
 		case got[0].Diverging:
 			answers = append(answers, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
 		default:

@@ -371,10 +371,10 @@ func (n *node) collectDirs(s telemetry.Sink) {
 			s.Value(metricDirUsable, float64(usable), "dir", dir)
 		}
 	}
-	for _, r := range n.dirs.Room() {
+	for _, r := range n.dirs.DiskSpace() {
 		s.Value(metricDirLevel, float64(r.Level), "dir", r.Path)
-		if r.HasPace {
-			s.Value(metricDirPace, r.Pace, "dir", r.Path)
+		if r.HasRate {
+			s.Value(metricDirPace, r.BytesPerSecond, "dir", r.Path)
 		}
 		if r.HasTimeLeft {
 			s.Value(metricDirLeft, r.TimeLeft.Seconds(), "dir", r.Path)

@@ -20,9 +20,11 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server"
 	"github.com/stelelog/stele/internal/shard"
@@ -219,7 +221,7 @@ func (n *node) openDirectories() error {
 		OnOffline:    func(dir string, cause error) { n.directoryOffline(dir, cause) },
 		Failed:       n.plan.Failed,
 		MaxOpenFiles: maxOpenFiles(n.config.Int("log.max.open.files"), handleLimit()),
-		Limits:       log.RoomLimits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
+		Limits:       diskspace.Limits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
 	})
 	if err != nil {
 		n.plan.RemoveMissing(n.fs)
@@ -353,7 +355,7 @@ func (n *node) startBroker() error {
 		},
 		FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
 		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
-		AlterPartition: func(topic metadata.UUID, change replica.AlterPartition, done func(replica.AlterOutcome, replica.LeaderAndISR)) {
+		AlterPartition: func(topic metadata.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.broker.AlterPartition(topic, change, done)
 		},
 		VerifyTxn: func(ctx context.Context, v replica.TxnVerification) []error {
@@ -502,7 +504,7 @@ func (n *node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	}
 	now, before := broker.Layers(image, n.config, n.id), broker.Layers(n.broker.Image(), n.config, n.id)
 	own := now.EffectiveBroker()
-	n.dirs.SetRoomLimits(log.RoomLimits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.dirs.SetDiskLimits(diskspace.Limits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
 	n.server.SetConnectionLimits(now.ConnectionLimits())
 	warn := func(values, old map[string]string) {
 		for name, value := range values {

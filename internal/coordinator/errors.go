@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -20,11 +21,11 @@ func writeError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, replica.ErrNotEnoughReplicas), errors.Is(err, replica.ErrNotEnoughReplicasAfterAppend),
-		errors.Is(err, replica.ErrUnknownTopicOrPartition), errors.Is(err, replica.ErrTimedOut),
+	case errors.Is(err, core.ErrNotEnoughReplicas), errors.Is(err, core.ErrNotEnoughReplicasAfterAppend),
+		errors.Is(err, core.ErrUnknownTopicOrPartition), errors.Is(err, core.ErrTimedOut),
 		errors.Is(err, context.DeadlineExceeded):
 		return shard.ErrCoordinatorNotAvailable
-	case errors.Is(err, replica.ErrNotLeaderOrFollower), errors.Is(err, replica.ErrFencedLeaderEpoch), errors.As(err, &storage),
+	case errors.Is(err, core.ErrNotLeaderOrFollower), errors.Is(err, core.ErrFencedLeaderEpoch), errors.As(err, &storage),
 		errors.Is(err, shard.ErrNotCoordinator), errors.Is(err, errEndMoved):
 		return shard.ErrNotCoordinator
 	case errors.Is(err, replica.ErrInvalidProducerEpoch), errors.Is(err, replica.ErrInvalidTxnState):

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // memoryPartition is a partition of an internal topic in memory, whose high
@@ -135,4 +135,4 @@ func (p *memoryPartition) Watch(wake func()) func() {
 
 func (p *memoryPartition) MaxBatchBytes() int { return p.limit }
 
-var errNotEnough = errors.Join(replica.ErrNotEnoughReplicas)
+var errNotEnough = errors.Join(core.ErrNotEnoughReplicas)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -27,7 +28,7 @@ func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expected
 func (r replicaPartition) Guard(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
 	guard, err := r.p.GuardTxnOffsets(producerID, producerEpoch, v2)
 	switch {
-	case errors.Is(err, replica.ErrNotLeaderOrFollower):
+	case errors.Is(err, core.ErrNotLeaderOrFollower):
 		return nil, shard.ErrNotCoordinator
 	case err != nil || !guard.Held():
 		return nil, err

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // truncate cuts what is above the high watermark, as a leader elsewhere may have
@@ -113,7 +113,7 @@ func stress(t *testing.T, seed uint64) {
 		case 0:
 			p.fail(errNotEnough)
 		case 1:
-			p.fail(replica.ErrNotLeaderOrFollower)
+			p.fail(core.ErrNotLeaderOrFollower)
 		case 2, 3, 4:
 			p.fail(nil)
 		case 5:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
@@ -120,7 +121,7 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		return AppendInfo{}, &RecordListTooLargeError{len(batch), int(c.SegmentBytes)}
 	}
 	if o.Origin == OriginClient {
-		if info.Throttle, err = l.o.room.admit(len(batch), l.o.Now); err != nil {
+		if info.Throttle, err = l.o.room.Admit(len(batch), l.o.Now); err != nil {
 			return AppendInfo{}, l.refused("append", err)
 		}
 	}
@@ -135,8 +136,8 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		return AppendInfo{}, err
 	}
 	if duplicate != nil {
-		return AppendInfo{BaseOffset: duplicate.baseOffset(), LastOffset: duplicate.lastOffset, LogAppendTime: duplicate.timestamp,
-			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.timestamp, Held: l.held(duplicate.lastOffset), Throttle: info.Throttle}, nil
+		return AppendInfo{BaseOffset: duplicate.BaseOffset(), LastOffset: duplicate.LastOffset, LogAppendTime: duplicate.Timestamp,
+			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.Timestamp, Held: l.held(duplicate.LastOffset), Throttle: info.Throttle}, nil
 	}
 	batch.SetBaseOffset(l.leo)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
@@ -189,7 +190,7 @@ func (l *Log) leaderMayAppend(leaderEpoch int32, o *AppendOptions) error {
 	return nil
 }
 
-func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*batchMeta, error) {
+func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*producer.BatchMetadata, error) {
 	if !b.HasProducerID() {
 		return nil, nil
 	}
@@ -197,13 +198,22 @@ func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*batch
 		if o.Origin == OriginClient && !l.admitsProducer(b.ProducerID()) {
 			return nil, ErrTooManyProducers
 		}
-		return l.producers.check(b, o, l.guards[b.ProducerID()], c.TxnVerificationStrict)
+		g := l.guards[b.ProducerID()]
+		opts := producer.CheckOptions{
+			FromClient: o.Origin == OriginClient, GuardExpired: o.Guard.Held() && o.Guard.g != g,
+			Unverified: c.TxnVerificationStrict && !o.TxnVerified && (g == nil || o.Guard.g != g),
+			TxnV2:      o.TxnV2 || o.Guard.Held() && o.Guard.g.v2, MaxFirstSequence: math.MaxInt32,
+		}
+		if g != nil {
+			opts.MaxFirstSequence = g.lowest
+		}
+		return l.producers.Check(b, opts)
 	}
 	m, ok, err := record.ParseEndTxnMarker(b)
 	if err != nil || !ok {
 		return nil, err
 	}
-	return nil, l.producers.checkMarker(m, o.TxnV2)
+	return nil, l.producers.CheckMarker(m, o.TxnV2)
 }
 
 // AppendAsFollower stores batches as the leader sent them, offsets and epochs included, up to the first whose
@@ -237,7 +247,7 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 	}
 	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
 	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic && l.o.Topic != kafka.TransactionTopic {
-		if _, err := l.o.room.admit(clientBytes, l.o.Now); err != nil {
+		if _, err := l.o.room.Admit(clientBytes, l.o.Now); err != nil {
 			return AppendInfo{}, l.refused("append", err)
 		}
 	}
@@ -381,11 +391,11 @@ func (l *Log) afterFailure(published int64, err error) error {
 // indexRoomFor says whether n more index entries are sure to fit.
 func (l *Log) indexRoomFor(n int) bool {
 	c := l.config.Load()
-	return len(l.active.offsets.entries)+n < c.maxOffsetEntries() && len(l.active.times.entries)+n < c.maxTimeEntries()
+	return len(l.active.offsets.Entries)+n < c.maxOffsetEntries() && len(l.active.times.Entries)+n < c.maxTimeEntries()
 }
 
 func (l *Log) pendingIndex() int {
-	return len(l.active.offsets.entries) - max(l.activeMeta.offsetsWritten, 0)
+	return len(l.active.offsets.Entries) - max(l.activeMeta.offsetsWritten, 0)
 }
 
 // assignEpochs makes sure that the checkpoint has the epochs of the batches before a byte of them is written. On
@@ -440,7 +450,7 @@ func (l *Log) mustRoll(b *batchInfo, size int64, notEmpty bool) bool {
 	if size > int64(c.SegmentBytes)-int64(b.size) || size+int64(b.size) > math.MaxInt32 {
 		return true
 	}
-	if len(l.active.offsets.entries) >= c.maxOffsetEntries() || len(l.active.times.entries) >= c.maxTimeEntries() {
+	if len(l.active.offsets.Entries) >= c.maxOffsetEntries() || len(l.active.times.Entries) >= c.maxTimeEntries() {
 		return true
 	}
 	return l.tooOld(b, c)
@@ -554,15 +564,15 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 
 	committing = true
 	wall := l.now().UnixMilli()
-	known := len(l.producers.byID)
+	known := len(l.producers.ByID)
 	for i := range batches {
 		b := record.Batch(data[batches[i].at-batches[0].at:][:batches[i].size])
-		if aborted, ok := l.producers.appended(b, wall); ok {
+		if aborted, ok := l.producers.Appended(b, wall); ok {
 			st.txns = append(st.txns, aborted)
 		}
 		l.unguard(b)
 	}
-	if len(l.producers.byID) > known && l.overProducerLimit() {
+	if len(l.producers.ByID) > known && l.overProducerLimit() {
 		l.evictIdleProducers()
 	}
 	if mutantLazyLargest {

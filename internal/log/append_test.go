@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -118,10 +119,10 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 	v := x.log.View()
 	defer v.Release()
 	for i := range v.list.segs {
-		last := timeEntry{-1, 0}
-		for j := range v.state(i).times.len() {
-			e := must(v.state(i).times.at(j))
-			if e.timestamp <= last.timestamp || e.rel < last.rel {
+		last := index.TimeEntry{Timestamp: -1, RelativeOffset: 0}
+		for j := range v.state(i).times.Len() {
+			e := must(v.state(i).times.At(j))
+			if e.Timestamp <= last.Timestamp || e.RelativeOffset < last.RelativeOffset {
 				t.Fatalf("time index of segment %d: %v after %v", i, e, last)
 			}
 			last = e

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
@@ -134,7 +135,7 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 		pos := int64(0)
 		if rel := c.dirt.FirstDirty - segs[i].base - 1; rel > 0 {
 			st := c.view.state(i)
-			if pos, err = st.offsets.lookup(rel); err != nil {
+			if pos, err = st.offsets.Lookup(rel); err != nil {
 				return 0, c.readError(segs[i].base, err)
 			}
 		}
@@ -246,8 +247,8 @@ func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool)
 			for ; to < n; to++ {
 				st := c.view.state(to)
 				size += st.size
-				offsets += st.offsets.len() * offsetEntrySize
-				times += st.times.len() * timeEntrySize
+				offsets += st.offsets.Len() * index.OffsetEntrySize
+				times += st.times.Len() * index.TimeEntrySize
 				fits := size <= int64(conf.SegmentBytes) && offsets <= int(conf.SegmentIndexBytes) && times <= int(conf.SegmentIndexBytes) &&
 					(st.size == 0 || lastOffset(to)-segs[from].base <= math.MaxInt32)
 				if to > from && !fits {
@@ -370,7 +371,7 @@ func (w *cleanedWriter) next(base int64) error {
 }
 
 // add appends one batch. What would outgrow a segment, since it was compressed anew, goes to another one.
-func (w *cleanedWriter) add(b record.Batch, entry txnEntry, indexed bool) error {
+func (w *cleanedWriter) add(b record.Batch, entry index.TxnEntry, indexed bool) error {
 	if w.state.size+int64(len(b)) > w.limit || b.LastOffset()-w.cur.base > math.MaxInt32 {
 		if err := w.next(b.BaseOffset()); err != nil {
 			return err
@@ -424,8 +425,8 @@ func (w *cleanedWriter) endSegment() error {
 	files := []struct {
 		name string
 		data []byte
-	}{{indexName(base), formatOffsetEntries(w.state.offsets.entries)}, {timeName(base), formatTimeEntries(w.state.times.entries)},
-		{txnName(base), formatTxnEntries(w.state.txns)}}
+	}{{indexName(base), index.FormatOffsetEntries(w.state.offsets.Entries)}, {timeName(base), index.FormatTimeEntries(w.state.times.Entries)},
+		{txnName(base), index.FormatTxnEntries(w.state.txns)}}
 	for _, f := range files {
 		if len(f.data) == 0 && f.name == txnName(base) && !empty {
 			continue
@@ -509,8 +510,8 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	vfs.Failpoint("swap-done")
 	for _, s := range w.done {
 		nameFile(s.file)
-		nameFile(s.sealed.offsets.file)
-		nameFile(s.sealed.times.file)
+		nameFile(s.sealed.offsets.File)
+		nameFile(s.sealed.times.File)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/saturate"
 )
@@ -11,13 +12,13 @@ import (
 // transactions follows the transactions of a part of the log, from first to last batch, by what is known of the
 // aborted ones.
 type transactions struct {
-	aborted   []txnEntry // that have not been reached, by first offset
+	aborted   []index.TxnEntry // that have not been reached, by first offset
 	open      map[int64]*abortedTxn
 	committed map[int64]bool // producers with data of a transaction that was not aborted, since their last marker
 }
 
 type abortedTxn struct {
-	entry txnEntry
+	entry index.TxnEntry
 	seen  bool // a batch of it is still there, maybe without records
 }
 
@@ -26,19 +27,19 @@ func transactionsOf(v *View, from int64) *transactions {
 	t := &transactions{open: map[int64]*abortedTxn{}, committed: map[int64]bool{}}
 	for i := range v.list.segs {
 		for _, e := range v.state(i).txns {
-			if e.lastOffset >= from {
+			if e.LastOffset >= from {
 				t.aborted = append(t.aborted, e)
 			}
 		}
 	}
-	slices.SortFunc(t.aborted, func(a, b txnEntry) int { return cmp.Compare(a.firstOffset, b.firstOffset) })
+	slices.SortFunc(t.aborted, func(a, b index.TxnEntry) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 	return t
 }
 
 func (t *transactions) reach(offset int64) {
-	for len(t.aborted) > 0 && t.aborted[0].firstOffset <= offset {
-		if e := t.aborted[0]; t.open[e.producerID] == nil {
-			t.open[e.producerID] = &abortedTxn{entry: e}
+	for len(t.aborted) > 0 && t.aborted[0].FirstOffset <= offset {
+		if e := t.aborted[0]; t.open[e.ProducerID] == nil {
+			t.open[e.ProducerID] = &abortedTxn{entry: e}
 		}
 		t.aborted = t.aborted[1:]
 	}
@@ -60,24 +61,24 @@ func (t *transactions) data(b record.Batch) (aborted bool) {
 
 // marker takes note of a control batch. empty says that nothing of its transaction is left, so that it may go; entry is
 // what a marker of an aborted transaction of which something is left needs in the index.
-func (t *transactions) marker(b record.Batch) (empty bool, entry txnEntry, indexed bool, err error) {
+func (t *transactions) marker(b record.Batch) (empty bool, entry index.TxnEntry, indexed bool, err error) {
 	t.reach(b.LastOffset())
 	if b.Count() == 0 {
-		return true, txnEntry{}, false, nil // emptied before
+		return true, index.TxnEntry{}, false, nil // emptied before
 	}
 	m, ok, err := record.ParseEndTxnMarker(b)
 	if err != nil || !ok {
-		return false, txnEntry{}, false, err
+		return false, index.TxnEntry{}, false, err
 	}
 	if m.Commit {
 		seen := t.committed[b.ProducerID()]
 		delete(t.committed, b.ProducerID())
-		return !seen, txnEntry{}, false, nil
+		return !seen, index.TxnEntry{}, false, nil
 	}
 	txn := t.open[b.ProducerID()]
 	delete(t.open, b.ProducerID())
 	if txn == nil || !txn.seen {
-		return true, txnEntry{}, false, nil
+		return true, index.TxnEntry{}, false, nil
 	}
 	return false, txn.entry, true, nil
 }
@@ -92,11 +93,11 @@ type lastOfProducer struct {
 func (l *Log) lastOfProducers() map[int64]lastOfProducer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make(map[int64]lastOfProducer, len(l.producers.byID))
-	for id, st := range l.producers.byID {
-		last := lastOfProducer{epoch: st.epoch}
-		if m, ok := st.lastBatch(); ok {
-			last.offset, last.hasData = m.lastOffset, true
+	out := make(map[int64]lastOfProducer, len(l.producers.ByID))
+	for id, st := range l.producers.ByID {
+		last := lastOfProducer{epoch: st.Epoch}
+		if m, ok := st.LastBatch(); ok {
+			last.offset, last.hasData = m.LastOffset, true
 		}
 		out[id] = last
 	}
@@ -118,7 +119,7 @@ type filter struct {
 
 // of says what is to be in the log in place of b: b itself, another batch, which is valid until the next call, or nothing (nil). indexed: the batch is the
 // marker of an aborted transaction, and entry goes into the transaction index.
-func (f *filter) of(b record.Batch) (out record.Batch, entry txnEntry, indexed bool, err error) {
+func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
 	if b.IsControl() {
 		empty, entry, indexed, err := f.txns.marker(b)
 		if err != nil {

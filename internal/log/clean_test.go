@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -37,7 +38,7 @@ func keyed(ts int64, o record.BuilderOptions, records ...kv) record.Batch {
 	return b.Bytes()
 }
 
-func producer(id int64, seq int32) *record.Producer {
+func producerOptions(id int64, seq int32) *record.Producer {
 	return &record.Producer{ID: id, BaseSequence: seq}
 }
 
@@ -158,10 +159,10 @@ func TestS066_example(t *testing.T) {
 	x.append(keyed(140, plain, kv{"k2", "-"}))
 	roll()
 	x.append(keyed(150, plain, kv{"k1", "e"}))
-	x.append(keyed(160, record.BuilderOptions{Producer: producer(9, 0), Transactional: true}, kv{"k4", "f"}))
+	x.append(keyed(160, record.BuilderOptions{Producer: producerOptions(9, 0), Transactional: true}, kv{"k4", "f"}))
 	x.end(record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 9}, 170))
 	x.log.SetHighWatermark(x.leo())
-	x.append(keyed(180, record.BuilderOptions{Producer: producer(8, 0)}, kv{"k3", "g"}))
+	x.append(keyed(180, record.BuilderOptions{Producer: producerOptions(8, 0)}, kv{"k3", "g"}))
 	x.append(keyed(190, plain, kv{"k5", "h"}))
 	roll()
 	x.append(keyed(200, plain, kv{"k6", "i"}))
@@ -186,7 +187,7 @@ func TestS066_example(t *testing.T) {
 			t.Errorf("tombstone: attributes %#x, base timestamp %d, delta %d", b.Attributes(), b.BaseTimestamp(), r.TimestampDelta)
 		}
 	}
-	if got, want := v.list.segs[0].sealed.txns, []txnEntry{{9, 6, 7, 8}}; !slices.Equal(got, want) || len(v.list.segs) != 2 {
+	if got, want := v.list.segs[0].sealed.txns, []index.TxnEntry{{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8}}; !slices.Equal(got, want) || len(v.list.segs) != 2 {
 		t.Errorf("%d segments, transactions %v", len(v.list.segs), got)
 	}
 	v.Release()
@@ -203,26 +204,26 @@ func TestS066_example(t *testing.T) {
 	if m := x.batchAt(7); m.Attributes() != 0x30 || m.BaseTimestamp() != 170 {
 		t.Errorf("marker after pass 1: attributes %#x, base timestamp %d", m.Attributes(), m.BaseTimestamp())
 	}
-	txns := func(when string, want ...txnEntry) {
+	txns := func(when string, want ...index.TxnEntry) {
 		t.Helper()
 		v := x.log.View()
 		defer v.Release()
-		var got, onDisk []txnEntry
+		var got, onDisk []index.TxnEntry
 		for i, s := range v.list.segs {
 			got = append(got, v.state(i).txns...)
 			if name := txnName(s.base); x.exists(name) {
-				onDisk = append(onDisk, must(parseTxnIndex(x.file(name), s.base))...)
+				onDisk = append(onDisk, must(index.ParseTxnIndex(x.file(name), s.base))...)
 			}
 		}
 		if !slices.Equal(got, want) || !slices.Equal(onDisk, want) {
 			t.Errorf("%s: transaction index %v, on disk %v, want %v", when, got, onDisk, want)
 		}
 	}
-	txns("pass 1", txnEntry{9, 6, 7, 8})
+	txns("pass 1", index.TxnEntry{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8})
 
 	roll()
 	x.log.mu.Lock()
-	delete(x.log.producers.byID, 9) // it expired
+	delete(x.log.producers.ByID, 9) // it expired
 	x.log.mu.Unlock()
 	x.now = time.UnixMilli(20000)
 	x.mustPass()
@@ -230,7 +231,7 @@ func TestS066_example(t *testing.T) {
 	if got := x.log.cleanedTo.Load(); got != 13 {
 		t.Errorf("checkpoint %d", got)
 	}
-	txns("pass 2", txnEntry{9, 6, 7, 8})
+	txns("pass 2", index.TxnEntry{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8})
 	if b := x.batchAt(8); b.Attributes() != 0 || b.ProducerID() != 8 || b.BaseTimestamp() != -1 || b.MaxTimestamp() != 180 || b.Count() != 0 {
 		t.Errorf("emptied batch of pid 8: %x", []byte(b))
 	}
@@ -259,7 +260,7 @@ func TestS066_example(t *testing.T) {
 	// A retry of the emptied batch is still a duplicate, also after a restart that has no snapshot.
 	retry := func(when string) {
 		t.Helper()
-		info, err := x.try(keyed(180, record.BuilderOptions{Producer: producer(8, 0)}, kv{"k3", "g"}), 0, AppendOptions{})
+		info, err := x.try(keyed(180, record.BuilderOptions{Producer: producerOptions(8, 0)}, kv{"k3", "g"}), 0, AppendOptions{})
 		if err != nil || !info.Duplicate || info.BaseOffset != 8 {
 			t.Errorf("%s: %+v, %v", when, info, err)
 		}
@@ -354,7 +355,7 @@ func TestS067_what_is_cleaned(t *testing.T) {
 		x := newTester(t, compact(Config{SegmentBytes: 300})).open()
 		x.append(exactlyKeyed(200, ts0, "a"))
 		x.append(exactlyKeyed(200, ts0, "a"))
-		x.append(keyed(ts0, record.BuilderOptions{Producer: producer(1, 0), Transactional: true}, kv{"a", "x"}))
+		x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(1, 0), Transactional: true}, kv{"a", "x"}))
 		x.append(exactlyKeyed(200, ts0, "a"))
 		x.append(exactlyKeyed(200, ts0, "a"))
 		d, _, err := x.log.Dirtiness(x.now)
@@ -528,7 +529,7 @@ func TestB078_markers_are_not_keys(t *testing.T) {
 	odd := []string{"\x00\x00\x00\x00", "\x00\x00\x00\x01"}
 	for i := range 20 {
 		key := string(rune('a' + i%5))
-		x.append(keyed(ts0, record.BuilderOptions{Producer: producer(1, int32(2*i)), Transactional: true}, kv{key, fmt.Sprint(i)}, kv{odd[i%2], fmt.Sprint("odd", i)}))
+		x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(1, int32(2*i)), Transactional: true}, kv{key, fmt.Sprint(i)}, kv{odd[i%2], fmt.Sprint("odd", i)}))
 		commit := i%3 != 0
 		x.end(marker(1, 0, commit, 0))
 		x.log.SetHighWatermark(x.leo())
@@ -638,7 +639,7 @@ func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 		for i := range 24 {
 			x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%5), fmt.Sprint(i)}, kv{fmt.Sprint("t", i%3), "-"}))
 			if i%8 == 3 {
-				x.append(keyed(ts0, record.BuilderOptions{Producer: producer(int64(i), 0), Transactional: true}, kv{"k1", "aborted"}))
+				x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(int64(i), 0), Transactional: true}, kv{"k1", "aborted"}))
 				x.end(marker(int64(i), 0, false, 0))
 				x.log.SetHighWatermark(x.leo())
 			}
@@ -877,7 +878,7 @@ func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 	for i := range old {
 		s := &batchScanner{file: old[i].file, end: v.state(i).size}
 		for b, err := s.next(); err == nil; b, err = s.next() {
-			if err := w.add(b, txnEntry{}, false); err != nil {
+			if err := w.add(b, index.TxnEntry{}, false); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -907,7 +908,7 @@ func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 	for _, offset := range []int64{0, math.MaxInt32, math.MaxInt32 + 1} {
 		b := exactlyKeyed(200, ts0, "k")
 		b.SetBaseOffset(offset)
-		if err := far.add(b, txnEntry{}, false); err != nil {
+		if err := far.add(b, index.TxnEntry{}, false); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -940,7 +941,7 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 		for i := range old {
 			s := &batchScanner{file: old[i].file, end: v.state(i).size}
 			for b, err := s.next(); err == nil; b, err = s.next() {
-				if err := w.add(b, txnEntry{}, false); err != nil {
+				if err := w.add(b, index.TxnEntry{}, false); err != nil {
 					t.Fatal(err)
 				}
 			}

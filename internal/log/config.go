@@ -1,6 +1,10 @@
 package log
 
-import "math"
+import (
+	"math"
+
+	"github.com/stelelog/stele/internal/log/index"
+)
 
 // Cleanup is a topic's cleanup.policy.
 type Cleanup uint8
@@ -119,5 +123,5 @@ func (c *Config) segmentMs() int64 {
 
 // maxOffsetEntries and maxTimeEntries are how many entries make an index full. The time index keeps one slot for
 // the entry that is added when the segment is rolled.
-func (c *Config) maxOffsetEntries() int { return int(c.SegmentIndexBytes / offsetEntrySize) }
-func (c *Config) maxTimeEntries() int   { return int(c.SegmentIndexBytes/timeEntrySize) - 1 }
+func (c *Config) maxOffsetEntries() int { return int(c.SegmentIndexBytes / index.OffsetEntrySize) }
+func (c *Config) maxTimeEntries() int   { return int(c.SegmentIndexBytes/index.TimeEntrySize) - 1 }

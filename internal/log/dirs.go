@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -44,7 +45,7 @@ type DirsOptions struct {
 	// MaxOpenFiles bounds how many files of segments are open at once; 0: no bound.
 	MaxOpenFiles int
 	// Limits of the free space of every directory's volume; zero: none. SetRoomLimits changes them.
-	Limits RoomLimits
+	Limits diskspace.Limits
 	// Background is given the work that appends leave behind, to be run soon, in order and while no log is locked; nil:
 	// goroutines of Dirs run it. A simulator has it run when its seed says so.
 	Background func(func())
@@ -92,13 +93,13 @@ type logDir struct {
 	cordoned atomic.Bool
 
 	shared Options // what those of its logs have in common
-	room   *room
+	room   *diskspace.Monitor
 	// pressed says that files which wait for their deletion should not.
 	pressed atomic.Bool
 	// full says that the directory is down to its reserve.
 	full atomic.Bool
 	// what WatchRoom told last, and when
-	toldLevel RoomLevel
+	toldLevel diskspace.Level
 	toldAt    time.Time
 
 	mu      sync.Mutex
@@ -137,7 +138,7 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	d := &Dirs{o: o, logs: map[TopicPartition]*Log{}, futures: map[TopicPartition]*Log{}, work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles)}
 	for _, p := range o.Paths {
 		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1, flushSlots: make(chan struct{}, maxFlushes), unopened: map[TopicPartition]bool{},
-			room: newRoom(o.FS, filepath.Clean(p), o.Limits)})
+			room: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
 		d.share(d.dirs[len(d.dirs)-1])
 	}
 	for _, ld := range d.dirs {

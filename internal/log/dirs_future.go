@@ -280,7 +280,7 @@ func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int6
 		return nil, failed("open the copy of "+tp.String(), err)
 	}
 	old.mu.Lock()
-	l.producers.keepBatches(&old.producers) // the snapshot has each producer's last batch, and five may be sent again
+	l.producers.KeepBatches(&old.producers) // the snapshot has each producer's last batch, and five may be sent again
 	old.mu.Unlock()
 	l.SetHighWatermark(hw)
 	return l, nil

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -31,11 +32,11 @@ func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
 	b := newBroker(t, "/d1", "/d2").start()
 	defer b.stop()
 	l := b.create("t", 0, Config{})
-	for seq := range int32(rememberedBatches) {
+	for seq := range int32(producer.RememberedBatches) {
 		must(l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}))
 	}
 	l = b.move(l, "/d2")
-	for seq := range int32(rememberedBatches) {
+	for seq := range int32(producer.RememberedBatches) {
 		if info, err := l.AppendAsLeader(idempotent(7, 0, seq, 1, false), 0, AppendOptions{}); err != nil || !info.Duplicate || info.BaseOffset != int64(seq) {
 			t.Errorf("sequence %d: duplicate %t at %d, %v", seq, info.Duplicate, info.BaseOffset, err)
 		}

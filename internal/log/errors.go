@@ -7,11 +7,7 @@ import (
 
 // What errors.Is finds in the typed errors below.
 var (
-	ErrOutOfOrderSequence   = errors.New("out of order sequence number")
-	ErrInvalidProducerEpoch = errors.New("invalid producer epoch")
-	ErrInvalidTxnState      = errors.New("invalid transaction state")
-	ErrCoordinatorFenced    = errors.New("transaction coordinator fenced")
-	ErrRecordListTooLarge   = errors.New("record list larger than the segment size")
+	ErrRecordListTooLarge = errors.New("record list larger than the segment size")
 	// ErrClosed says that the log was closed or deleted.
 	ErrClosed = errors.New("log is closed")
 )
@@ -73,63 +69,6 @@ type UnexpectedEpochError struct {
 func (e *UnexpectedEpochError) Error() string {
 	return fmt.Sprintf("batch at offset %d has leader epoch %d, the log is at %d", e.Offset, e.Got, e.Latest)
 }
-
-// OutOfOrderSequenceError is Kafka's OUT_OF_ORDER_SEQUENCE_NUMBER.
-type OutOfOrderSequenceError struct {
-	ProducerID    int64
-	ProducerEpoch int16
-	Expected      int32
-	FirstSequence int32
-	LastSequence  int32
-}
-
-func (e *OutOfOrderSequenceError) Error() string {
-	return fmt.Sprintf("producer %d epoch %d sent sequences %d-%d, expected %d", e.ProducerID, e.ProducerEpoch,
-		e.FirstSequence, e.LastSequence, e.Expected)
-}
-
-// Is matches ErrOutOfOrderSequence.
-func (e *OutOfOrderSequenceError) Is(target error) bool { return target == ErrOutOfOrderSequence }
-
-// InvalidProducerEpochError says that a producer's epoch is older than the one the log knows.
-type InvalidProducerEpochError struct {
-	ProducerID int64
-	Epoch      int16
-	Current    int16
-}
-
-func (e *InvalidProducerEpochError) Error() string {
-	return fmt.Sprintf("producer %d sent epoch %d, current is %d", e.ProducerID, e.Epoch, e.Current)
-}
-
-// Is matches ErrInvalidProducerEpoch.
-func (e *InvalidProducerEpochError) Is(target error) bool { return target == ErrInvalidProducerEpoch }
-
-// InvalidTxnStateError says that a batch and the producer's transaction do not fit together.
-type InvalidTxnStateError struct {
-	ProducerID int64
-	Reason     string
-}
-
-func (e *InvalidTxnStateError) Error() string {
-	return fmt.Sprintf("producer %d: %s", e.ProducerID, e.Reason)
-}
-
-// Is matches ErrInvalidTxnState.
-func (e *InvalidTxnStateError) Is(target error) bool { return target == ErrInvalidTxnState }
-
-// CoordinatorFencedError says that a marker came from an older transaction coordinator than the last one did.
-type CoordinatorFencedError struct {
-	ProducerID     int64
-	Epoch, Current int32
-}
-
-func (e *CoordinatorFencedError) Error() string {
-	return fmt.Sprintf("marker for producer %d has coordinator epoch %d, current is %d", e.ProducerID, e.Epoch, e.Current)
-}
-
-// Is matches ErrCoordinatorFenced.
-func (e *CoordinatorFencedError) Is(target error) bool { return target == ErrCoordinatorFenced }
 
 // RecordListTooLargeError says that a batch is larger than segment.bytes.
 type RecordListTooLargeError struct {

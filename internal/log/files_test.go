@@ -5,6 +5,9 @@ import (
 	"encoding/hex"
 	"fmt"
 	"testing"
+
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 )
 
 // After one batch and a clean stop the directory holds exactly the bytes that Kafka's format says.
@@ -45,8 +48,8 @@ func TestS022_index_interval(t *testing.T) {
 	if got := hex.EncodeToString(x.file("00000000000000000000.index")); got != want {
 		t.Errorf("index %s, want %s", got, want)
 	}
-	entries, err := parseTimeIndex(x.file("00000000000000000000.timeindex"))
-	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]timeEntry{{ts0 + 5, 5}, {ts0 + 10, 10}, {ts0 + 15, 15}}) {
+	entries, err := index.ParseTimeIndex(x.file("00000000000000000000.timeindex"))
+	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]index.TimeEntry{{Timestamp: ts0 + 5, RelativeOffset: 5}, {Timestamp: ts0 + 10, RelativeOffset: 10}, {Timestamp: ts0 + 15, RelativeOffset: 15}}) {
 		t.Errorf("time index %v, %v", entries, err)
 	}
 }
@@ -59,8 +62,8 @@ func TestS023_falling_timestamps(t *testing.T) {
 		x.append(batch(1, 100, ts0-int64(i)))
 	}
 	x.close()
-	entries, err := parseTimeIndex(x.file("00000000000000000000.timeindex"))
-	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]timeEntry{{ts0, 0}}) {
+	entries, err := index.ParseTimeIndex(x.file("00000000000000000000.timeindex"))
+	if err != nil || fmt.Sprint(entries) != fmt.Sprint([]index.TimeEntry{{Timestamp: ts0, RelativeOffset: 0}}) {
 		t.Errorf("time index %v, %v", entries, err)
 	}
 }
@@ -69,32 +72,32 @@ func TestS023_falling_timestamps(t *testing.T) {
 func TestS024_producer_snapshot(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(100))
-	p := &producers{}
-	p.appended(idempotent(4000, 5, 0, 2, false), 0)
-	st := p.byID[4000]
-	st.count = 0
-	st.remember(batchMeta{firstSequence: 8, lastSequence: 9, offsetDelta: 1, lastOffset: 105, timestamp: ts0 + 5})
-	st.coordinatorEpoch, st.lastTimestamp = 3, ts0+5
-	p.appended(idempotent(4001, 0, 0, 1, true), 0)
-	st = p.byID[4001]
-	st.count, st.coordinatorEpoch, st.txnFirstOffset, st.lastTimestamp = 0, 0, 110, ts0
+	p := &producer.Table{}
+	p.Appended(idempotent(4000, 5, 0, 2, false), 0)
+	st := p.ByID[4000]
+	st.Count = 0
+	st.Remember(producer.BatchMetadata{FirstSequence: 8, LastSequence: 9, OffsetDelta: 1, LastOffset: 105, Timestamp: ts0 + 5})
+	st.CoordinatorEpoch, st.LastTimestamp = 3, ts0+5
+	p.Appended(idempotent(4001, 0, 0, 1, true), 0)
+	st = p.ByID[4001]
+	st.Count, st.CoordinatorEpoch, st.TxnFirstOffset, st.LastTimestamp = 0, 0, 110, ts0
 	want := unhex(`0001 fc134988 00000002
 		0000000000000fa0 0005 00000009 0000000000000069 00000001 0000018bcfe56805 00000003 ffffffffffffffff
 		0000000000000fa1 0000 ffffffff ffffffffffffffff 00000000 0000018bcfe56800 00000000 000000000000006e`)
-	if got := formatSnapshot(p); !bytes.Equal(got, want) {
+	if got := producer.FormatSnapshot(p); !bytes.Equal(got, want) {
 		t.Errorf("snapshot\n%x, want\n%x", got, want)
 	}
-	back, err := parseSnapshot(want)
-	if err != nil || !bytes.Equal(formatSnapshot(&back), want) {
+	back, err := producer.ParseSnapshot(want)
+	if err != nil || !bytes.Equal(producer.FormatSnapshot(&back), want) {
 		t.Errorf("reading it back: %v", err)
 	}
 	x.append(idempotent(4000, 5, 0, 10, false))
 	x.close()
-	back, err = parseSnapshot(x.file("00000000000000000110.snapshot"))
+	back, err = producer.ParseSnapshot(x.file("00000000000000000110.snapshot"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m, ok := back.byID[4000].lastBatch(); !ok || m != (batchMeta{0, 9, 9, 109, ts0 + 9}) {
+	if m, ok := back.ByID[4000].LastBatch(); !ok || m != (producer.BatchMetadata{FirstSequence: 0, LastSequence: 9, OffsetDelta: 9, LastOffset: 109, Timestamp: ts0 + 9}) {
 		t.Errorf("last batch %+v", m)
 	}
 }

@@ -259,7 +259,7 @@ func (l *Log) closesAsIs() bool {
 		return true
 	}
 	// A new log's directory was made durable when it was made, and without batches there is nothing in it to lose.
-	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 && len(l.producers.byID) == 0
+	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 && len(l.producers.ByID) == 0
 }
 
 func (l *Log) closeClean() error {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -48,7 +50,7 @@ func OpenTransactions(fsys vfs.FS, dir string) ([]OpenTransaction, error) {
 	if err != nil {
 		return nil, err
 	}
-	var p producers
+	var p producer.Table
 	from := int64(0)
 	for _, name := range slices.Backward(names) {
 		at := snapshotOffset(name)
@@ -59,7 +61,7 @@ func OpenTransactions(fsys vfs.FS, dir string) ([]OpenTransaction, error) {
 		if err != nil {
 			return nil, err
 		}
-		if found, err := parseSnapshot(data); err == nil {
+		if found, err := producer.ParseSnapshot(data); err == nil {
 			p, from = found, at
 			break
 		}
@@ -79,15 +81,15 @@ func OpenTransactions(fsys vfs.FS, dir string) ([]OpenTransaction, error) {
 		}
 	}
 	var open []OpenTransaction
-	for _, t := range p.open {
-		open = append(open, OpenTransaction{t.producerID, t.first})
+	for _, t := range p.Open {
+		open = append(open, OpenTransaction{t.ProducerID, t.First})
 	}
 	return open, nil
 }
 
 // feedProducers lets p follow the batches of a segment from offset from on. Where the index says nonsense, all of the
 // segment is read.
-func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producers) error {
+func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table) error {
 	f, err := fsys.OpenFile(filepath.Join(dir, logName(base)), os.O_RDONLY, 0)
 	if err != nil {
 		return err
@@ -99,10 +101,10 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producers) erro
 	}
 	start := int64(0)
 	if data, err := vfs.ReadFile(fsys, filepath.Join(dir, indexName(base))); err == nil {
-		if entries, err := parseOffsetIndex(data, size); err == nil {
+		if entries, err := index.ParseOffsetIndex(data, size); err == nil {
 			for _, e := range entries {
-				if base+int64(e.rel) < from {
-					start = int64(e.pos)
+				if base+int64(e.RelativeOffset) < from {
+					start = int64(e.Position)
 				}
 			}
 		}
@@ -127,7 +129,7 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producers) erro
 					return err
 				}
 			}
-			p.appended(b, 0)
+			p.Appended(b, 0)
 		}
 		pos += length
 	}

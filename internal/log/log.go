@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -55,7 +57,7 @@ type Options struct {
 	// Handles bounds the open files of this log together with others'; nil: each segment's file is open all the time.
 	Handles *Handles
 	// room admits clients' writes; nil: all.
-	room *room
+	room *diskspace.Monitor
 	// Background runs work that an append leaves behind: syncing sealed segments. nil: on the spot.
 	Background func(func())
 	// OnFlushed hears that a flush which appends had left to the background has moved View.AckEnd, or has failed. It is
@@ -98,7 +100,7 @@ type Log struct {
 	hwPeak            int64 // no checkpoint has a higher high watermark, once positions are saved
 	epochs            epoch.Cache
 	epochsStale       bool // the checkpoint file does not hold epochs yet
-	producers         producers
+	producers         producer.Table
 	guards            map[int64]*guard // of transactions that are being verified, by producer id
 	producerCount     atomic.Int32     // len of producers, for readers
 	oldestTxn         atomic.Int64     // when the producer of the open transaction that is silent for longest was last heard of, ms; 0: none is open
@@ -208,7 +210,7 @@ func (l *Log) publish() {
 	if mutantLazyLargest {
 		v.unfilled = unfilled(l.list.last())
 	}
-	l.countProducers(len(l.producers.byID))
+	l.countProducers(len(l.producers.ByID))
 	v.refs.Store(1)
 	l.list.refs.Add(1)
 	if old := l.cur.Swap(v); old != nil {
@@ -217,7 +219,7 @@ func (l *Log) publish() {
 }
 
 func (l *Log) lastStableOffset() int64 {
-	if first, ok := l.producers.firstUnstable(); ok {
+	if first, ok := l.producers.FirstUnstable(); ok {
 		return min(max(first, l.logStart), l.hw)
 	}
 	return l.hw
@@ -238,7 +240,7 @@ func (l *Log) SetHighWatermark(hw int64) {
 
 func (l *Log) setHighWatermark(hw int64) {
 	l.hw, l.hwPeak = hw, max(l.hwPeak, hw)
-	l.producers.replicated(hw)
+	l.producers.Replicated(hw)
 }
 
 // BecomeLeader notes that leader epoch e begins at the end offset, and returns that. The entry is durable before

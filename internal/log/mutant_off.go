@@ -6,7 +6,6 @@ package log
 // constants, and the compiler removes them.
 const (
 	mutantMarkerKeepsGuard = false
-	mutantStableTooEarly   = false
 	mutantCutsUnderReaders = false
 	mutantLazyLargest      = false
 	mutantEpochsNotCut     = false

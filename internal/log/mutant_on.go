@@ -10,7 +10,6 @@ import (
 // The planted bug of this run is named by the environment variable STELE_MUTANT; none when it is empty.
 var (
 	mutantMarkerKeepsGuard = os.Getenv("STELE_MUTANT") == "log-marker-keeps-guard"
-	mutantStableTooEarly   = os.Getenv("STELE_MUTANT") == "log-stable-too-early"
 	mutantCutsUnderReaders = os.Getenv("STELE_MUTANT") == "log-cuts-under-readers"
 	mutantLazyLargest      = os.Getenv("STELE_MUTANT") == "log-lazy-largest"
 	mutantEpochsNotCut     = os.Getenv("STELE_MUTANT") == "log-epochs-not-cut"

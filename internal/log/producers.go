@@ -1,274 +1,96 @@
 package log
 
 import (
-	"math"
+	"errors"
 	"sort"
+	"sync/atomic"
+	"time"
 
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
-// rememberedBatches is how many of a producer's last batches are recognised when they are sent again.
-const rememberedBatches = 5
+// ProducerTotal counts the producers that the logs of a node remember, all together. A client can make up as many
+// producer ids as it likes, so somebody has to. The zero value is ready; it may be used concurrently.
+type ProducerTotal struct{ n atomic.Int64 }
 
-// batchMeta is what is remembered of a producer's batch. The sequences are -1 in what coordinators write in transactions.
-type batchMeta struct {
-	firstSequence, lastSequence int32
-	offsetDelta                 int32
-	lastOffset                  int64
-	timestamp                   int64 // largest
+// Count is how many there are.
+func (t *ProducerTotal) Count() int64 { return t.n.Load() }
+
+// countProducers makes the number of producers known. mu is held.
+func (l *Log) countProducers(n int) {
+	if old := l.producerCount.Swap(int32(n)); int(old) != n && l.o.Producers != nil {
+		l.o.Producers.n.Add(int64(n) - int64(old))
+	}
 }
 
-func (m batchMeta) baseOffset() int64 { return m.lastOffset - int64(m.offsetDelta) }
+// ErrTooManyProducers rejects the first batch of a producer while its partition is over its share of
+// producer.id.max.count. Nothing is written and the producer may retry.
+var ErrTooManyProducers = errors.New("too many active producer ids in this partition; " +
+	"reuse producers or raise producer.id.max.count")
 
-// producerState is one producer in one partition.
-type producerState struct {
-	id               int64
-	epoch            int16
-	coordinatorEpoch int32 // -1: no marker seen
-	lastTimestamp    int64 // as records say; what the snapshot holds
-	lastSeen         int64 // the larger of lastTimestamp and the wall clock at append, ms
-	txnFirstOffset   int64 // of the open transaction, -1: none
-	batches          [rememberedBatches]batchMeta
-	count            int // of batches, oldest first
+const (
+	// producerIdleTime is how long a producer counts as active after its last batch. It is well above the delivery
+	// timeouts of common clients (2 and 5 minutes), after which they no longer retry.
+	producerIdleTime = 15 * time.Minute
+	// guaranteedProducers is the number of producers that a partition always admits.
+	guaranteedProducers = 32
+)
+
+// overProducerLimit reports whether the node is at producer.id.max.count and this log has a large share of it. Logs
+// with less than 1% share a further 25%, so that a flood in one topic does not lock producers out of others. The caller
+// holds mu.
+func (l *Log) overProducerLimit() bool {
+	own, limit := int64(len(l.producers.ByID)), l.config.Load().MaxProducers
+	if l.o.Producers == nil || own < guaranteedProducers {
+		return false
+	}
+	excess := l.o.Producers.Count() - limit
+	return excess >= 0 && (own >= limit/100 || excess >= limit/4)
 }
 
-func (p *producerState) lastBatch() (batchMeta, bool) {
-	if p.count == 0 {
-		return batchMeta{}, false
+// admitsProducer reports whether a leader may append a batch of a producer. The state of an active producer is never
+// evicted for a new one, because its next retry would be stored twice. The caller holds mu.
+func (l *Log) admitsProducer(id int64) bool {
+	if l.producers.ByID[id] != nil || !l.overProducerLimit() {
+		return true
 	}
-	return p.batches[p.count-1], true
+	l.evictIdleProducers()
+	return !l.overProducerLimit()
 }
 
-func (p *producerState) remember(m batchMeta) {
-	if p.count == rememberedBatches {
-		copy(p.batches[:], p.batches[1:])
-		p.count--
+// evictIdleProducers removes the producers that are no longer active. It scans at most once every ten seconds. The
+// caller holds mu.
+func (l *Log) evictIdleProducers() {
+	if now := l.now(); now.Sub(l.producersEvicted).Abs() >= 10*time.Second {
+		l.producersEvicted = now
+		l.producers.Expire(now.UnixMilli(), producerIdleTime.Milliseconds())
+		l.countProducers(len(l.producers.ByID))
 	}
-	p.batches[p.count] = m
-	p.count++
 }
 
-// duplicate finds the remembered batch with exactly these sequences.
-func (p *producerState) duplicate(first, last int32) (batchMeta, bool) {
-	for i := p.count - 1; i >= 0; i-- {
-		if m := p.batches[i]; m.firstSequence == first && m.lastSequence == last {
-			return m, true
-		}
+// writeSnapshot writes a producer snapshot of the present state at offset. Without sync its bytes become durable
+// with the next flush; until then a crash may lose it, which costs a longer scan.
+func (l *Log) writeSnapshot(offset int64, sync bool) error {
+	if l.snapshotAt == offset {
+		return nil
 	}
-	return batchMeta{}, false
-}
-
-// openTxn is an undecided transaction; closedTxn one whose marker is in the log but not below the high watermark.
-type openTxn struct{ producerID, first int64 }
-type closedTxn struct{ producerID, first, last int64 }
-
-// producers is the producer state of one partition. It belongs to the log's writer. The zero value is empty.
-type producers struct {
-	byID         map[int64]*producerState
-	open         []openTxn // by first offset
-	unreplicated []closedTxn
-}
-
-// firstUnstable is the first offset of the earliest transaction that is undecided, or decided above the high
-// watermark.
-func (p *producers) firstUnstable() (int64, bool) {
-	first, ok := int64(0), false
-	if len(p.open) > 0 {
-		first, ok = p.open[0].first, true
+	l.names = nil
+	data, path := producer.FormatSnapshot(&l.producers), l.path(snapshotName(offset))
+	vfs.Failpoint("producer-snapshot-part")
+	var err error
+	if sync {
+		err = vfs.WriteFileAtomic(l.o.FS, path, data)
+	} else {
+		err = vfs.ReplaceFile(l.o.FS, path, data)
 	}
-	for _, t := range p.unreplicated {
-		if (!ok || t.first < first) && !mutantStableTooEarly {
-			first, ok = t.first, true
-		}
+	if err != nil {
+		return err
 	}
-	return first, ok
-}
-
-// seenMarkers says whether any transaction has ended here.
-func (p *producers) seenMarkers() bool {
-	for _, st := range p.byID {
-		if st.coordinatorEpoch >= 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// replicated forgets decided transactions whose marker is below the high watermark.
-func (p *producers) replicated(hw int64) {
-	if len(p.unreplicated) == 0 {
-		return
-	}
-	kept := p.unreplicated[:0]
-	for _, t := range p.unreplicated {
-		if t.last >= hw {
-			kept = append(kept, t)
-		}
-	}
-	p.unreplicated = kept
-}
-
-// check says whether a leader may append b: nil, or a duplicate of a remembered batch, or why not. g is the guard that
-// the log has for the producer, nil if none; strict is transaction.partition.verification.enable.
-func (p *producers) check(b record.Batch, o *AppendOptions, g *guard, strict bool) (duplicate *batchMeta, err error) {
-	st := p.byID[b.ProducerID()]
-	e, first, last := b.ProducerEpoch(), b.BaseSequence(), b.LastSequence()
-	client := o.Origin == OriginClient
-	if st != nil && client && st.epoch == e {
-		if m, ok := st.duplicate(first, last); ok {
-			return &m, nil
-		}
-	}
-	if st != nil && e < st.epoch {
-		return nil, &InvalidProducerEpochError{b.ProducerID(), e, st.epoch}
-	}
-	if !client && o.Guard.Held() && g != o.Guard.g {
-		return nil, &InvalidTxnStateError{b.ProducerID(), "the transaction that was verified with its coordinator has ended"}
-	}
-	// Offsets that a coordinator appends are held to it too: their transaction may have ended since it was seen open.
-	inTxn := st != nil && st.txnFirstOffset >= 0
-	if strict && b.IsTransactional() && !(inTxn && st.epoch == e) && !o.TxnVerified && (g == nil || o.Guard.g != g) {
-		return nil, &InvalidTxnStateError{b.ProducerID(), "transaction is not verified with its coordinator"}
-	}
-	if !client {
-		return nil, nil
-	}
-	if g != nil && first > g.lowest {
-		return nil, &OutOfOrderSequenceError{b.ProducerID(), e, g.lowest, first, last}
-	}
-	if st == nil {
-		if first != 0 && (o.TxnV2 || o.Guard.g != nil && o.Guard.g.v2) {
-			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, 0, first, last}
-		}
-		return nil, nil
-	}
-	if err := st.checkSequence(e, first, last); err != nil {
-		return nil, err
-	}
-	if inTxn && !b.IsTransactional() {
-		return nil, &InvalidTxnStateError{b.ProducerID(), "batch is not transactional inside a transaction"}
-	}
-	return nil, nil
-}
-
-func (p *producerState) checkSequence(e int16, first, last int32) error {
-	// Without a batch of this epoch, and after a bump, only 0 can come.
-	expected := int32(0)
-	if m, ok := p.lastBatch(); ok && e == p.epoch {
-		expected = record.IncrementSequence(m.lastSequence, 1)
-	}
-	if first != expected {
-		return &OutOfOrderSequenceError{p.id, e, expected, first, last}
-	}
+	vfs.Failpoint("producer-snapshot-renamed")
+	l.snapshotAt = offset
 	return nil
-}
-
-// checkMarker says whether the coordinator may write marker m. In transaction.version 2 (v2) it has a newer epoch than
-// the transaction it ends, unless it is sent again (KAFKA-19999), or there is no newer one.
-func (p *producers) checkMarker(m record.EndTxnMarker, v2 bool) error {
-	st := p.byID[m.ProducerID]
-	if st == nil {
-		st = &producerState{epoch: -1, coordinatorEpoch: -1, txnFirstOffset: -1}
-	}
-	same := m.ProducerEpoch == st.epoch
-	if m.ProducerEpoch < st.epoch || v2 && same && st.txnFirstOffset >= 0 && st.epoch < math.MaxInt16 {
-		return &InvalidProducerEpochError{m.ProducerID, m.ProducerEpoch, st.epoch}
-	}
-	if m.CoordinatorEpoch < st.coordinatorEpoch {
-		return &CoordinatorFencedError{m.ProducerID, m.CoordinatorEpoch, st.coordinatorEpoch}
-	}
-	return nil
-}
-
-func (p *producers) state(id int64, e int16) *producerState {
-	st := p.byID[id]
-	if st == nil {
-		if p.byID == nil {
-			p.byID = map[int64]*producerState{}
-		}
-		st = &producerState{id: id, epoch: e, coordinatorEpoch: -1, txnFirstOffset: -1, lastTimestamp: record.NoTimestamp}
-		p.byID[id] = st
-	}
-	return st
-}
-
-// appended notes that b, with its offsets, is in the log. wallMs is the time of the append, or what stands for it in
-// recovery. When b ended a transaction by abort the answer is its index entry.
-func (p *producers) appended(b record.Batch, wallMs int64) (aborted txnEntry, ok bool) {
-	if !b.HasProducerID() {
-		return txnEntry{}, false
-	}
-	if b.IsControl() {
-		m, isMarker, err := record.ParseEndTxnMarker(b)
-		if err != nil || !isMarker {
-			return txnEntry{}, false
-		}
-		return p.ended(m, b.LastOffset(), b.MaxTimestamp(), wallMs)
-	}
-	st := p.state(b.ProducerID(), b.ProducerEpoch())
-	if st.epoch != b.ProducerEpoch() {
-		st.epoch, st.count = b.ProducerEpoch(), 0
-	}
-	st.lastTimestamp = b.MaxTimestamp()
-	st.lastSeen = max(st.lastTimestamp, wallMs)
-	st.remember(batchMeta{firstSequence: b.BaseSequence(), lastSequence: b.LastSequence(), offsetDelta: b.LastOffsetDelta(),
-		lastOffset: b.LastOffset(), timestamp: b.MaxTimestamp()})
-	if b.IsTransactional() && st.txnFirstOffset < 0 {
-		st.txnFirstOffset = b.BaseOffset()
-		p.addOpen(openTxn{st.id, st.txnFirstOffset})
-	}
-	return txnEntry{}, false
-}
-
-func (p *producers) ended(m record.EndTxnMarker, offset, timestamp, wallMs int64) (aborted txnEntry, ok bool) {
-	st := p.state(m.ProducerID, m.ProducerEpoch)
-	if st.epoch != m.ProducerEpoch {
-		st.epoch, st.count = m.ProducerEpoch, 0
-	}
-	st.coordinatorEpoch = m.CoordinatorEpoch
-	st.lastTimestamp = timestamp
-	st.lastSeen = max(timestamp, wallMs)
-	first := st.txnFirstOffset
-	if first < 0 {
-		return txnEntry{}, false
-	}
-	st.txnFirstOffset = -1
-	p.removeOpen(first)
-	p.unreplicated = append(p.unreplicated, closedTxn{st.id, first, offset})
-	if m.Commit {
-		return txnEntry{}, false
-	}
-	stable := offset + 1
-	if len(p.open) > 0 {
-		stable = p.open[0].first
-	}
-	return txnEntry{producerID: st.id, firstOffset: first, lastOffset: offset, lastStableOffset: stable}, true
-}
-
-func (p *producers) addOpen(t openTxn) {
-	i := sort.Search(len(p.open), func(i int) bool { return p.open[i].first > t.first })
-	p.open = append(p.open, openTxn{})
-	copy(p.open[i+1:], p.open[i:])
-	p.open[i] = t
-}
-
-func (p *producers) removeOpen(first int64) {
-	i := sort.Search(len(p.open), func(i int) bool { return p.open[i].first >= first })
-	if i < len(p.open) && p.open[i].first == first {
-		p.open = append(p.open[:i], p.open[i+1:]...)
-	}
-}
-
-// expire forgets producers without an open transaction that have not been heard of for expirationMs.
-func (p *producers) expire(nowMs, expirationMs int64) int {
-	n := 0
-	for id, st := range p.byID {
-		if st.txnFirstOffset < 0 && nowMs-st.lastSeen >= expirationMs {
-			delete(p.byID, id)
-			n++
-		}
-	}
-	return n
 }
 
 // ProducerState describes one producer, for DescribeProducers.
@@ -287,11 +109,11 @@ type ProducerState struct {
 func (l *Log) ProducerStates() []ProducerState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make([]ProducerState, 0, len(l.producers.byID))
-	for _, st := range l.producers.byID {
-		s := ProducerState{st.id, st.epoch, record.NoSequence, st.lastTimestamp, st.coordinatorEpoch, st.txnFirstOffset}
-		if m, ok := st.lastBatch(); ok {
-			s.LastSequence = m.lastSequence
+	out := make([]ProducerState, 0, len(l.producers.ByID))
+	for _, st := range l.producers.ByID {
+		s := ProducerState{st.Id, st.Epoch, record.NoSequence, st.LastTimestamp, st.CoordinatorEpoch, st.TxnFirstOffset}
+		if m, ok := st.LastBatch(); ok {
+			s.LastSequence = m.LastSequence
 		}
 		out = append(out, s)
 	}
@@ -307,9 +129,9 @@ func (l *Log) ProducerCount() int { return int(l.producerCount.Load()) }
 func (l *Log) OldestTxn() (ms int64, ok bool) {
 	if l.mu.TryLock() {
 		oldest := int64(0)
-		for _, t := range l.producers.open {
-			if st := l.producers.byID[t.producerID]; st != nil && (oldest == 0 || st.lastSeen < oldest) {
-				oldest = max(st.lastSeen, 1)
+		for _, t := range l.producers.Open {
+			if st := l.producers.ByID[t.ProducerID]; st != nil && (oldest == 0 || st.LastSeen < oldest) {
+				oldest = max(st.LastSeen, 1)
 			}
 		}
 		l.oldestTxn.Store(oldest)
@@ -325,10 +147,10 @@ func (l *Log) ExpireProducers() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now, expiration := l.now().UnixMilli(), l.config.Load().ProducerExpirationMs
-	expired := l.producers.expire(now, expiration)
+	expired := l.producers.Expire(now, expiration)
 	l.expireGuards(now, expiration)
 	if !l.closed {
-		l.countProducers(len(l.producers.byID))
+		l.countProducers(len(l.producers.ByID))
 	}
 	return expired
 }

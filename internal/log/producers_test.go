@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -25,12 +27,12 @@ func TestS033_sequence_vectors(t *testing.T) {
 		{5, 0, 10, 100, false, nil},
 		{5, 0, 10, 100, true, nil},
 		{5, 10, 10, 110, false, nil},
-		{5, 25, 5, 0, false, ErrOutOfOrderSequence},
-		{5, 10, 5, 0, false, ErrOutOfOrderSequence},
-		{4, 20, 1, 0, false, ErrInvalidProducerEpoch},
-		{6, 3, 1, 0, false, ErrOutOfOrderSequence},
+		{5, 25, 5, 0, false, producer.ErrOutOfOrderSequence},
+		{5, 10, 5, 0, false, producer.ErrOutOfOrderSequence},
+		{4, 20, 1, 0, false, producer.ErrInvalidProducerEpoch},
+		{6, 3, 1, 0, false, producer.ErrOutOfOrderSequence},
 		{6, 0, 1, 120, false, nil},
-		{5, 20, 1, 0, false, ErrInvalidProducerEpoch},
+		{5, 20, 1, 0, false, producer.ErrInvalidProducerEpoch},
 	} {
 		info, err := x.try(idempotent(4000, c.epoch, c.first, c.count, false), 0, AppendOptions{})
 		if !errors.Is(err, c.err) || err == nil && (info.BaseOffset != c.base || info.Duplicate != c.duplicate) {
@@ -52,7 +54,7 @@ func TestS034_five_batches_remembered(t *testing.T) {
 	if info := x.append(idempotent(1, 0, 2, 1, false)); !info.Duplicate || info.BaseOffset != 2 || info.LogAppendTime != ts0 {
 		t.Errorf("%+v", info)
 	}
-	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 		t.Errorf("%v", err)
 	}
 }
@@ -63,7 +65,7 @@ func TestS035_sequence_wraps(t *testing.T) {
 	x := newTester(t, Config{}).open()
 	x.append(idempotent(1, 0, math.MaxInt32-1, 4, false))
 	x.append(idempotent(1, 0, 2, 1, false))
-	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 		t.Errorf("%v", err)
 	}
 	if info := x.append(idempotent(1, 0, math.MaxInt32-1, 4, false)); !info.Duplicate {
@@ -114,7 +116,7 @@ func TestS037_producers_expire(t *testing.T) {
 	if n := x.log.ExpireProducers(); n != 0 {
 		t.Errorf("%d went too early", n)
 	}
-	if _, err := x.try(idempotent(1, 0, 77, 1, false), 0, AppendOptions{}); !errors.Is(err, ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 0, 77, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 		t.Errorf("before the expiry: %v", err)
 	}
 	x.now = x.now.Add(time.Second)
@@ -140,18 +142,18 @@ func TestS037_producers_expire(t *testing.T) {
 func TestS039_transaction_fences(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
-	if _, err := x.try(idempotent(1, 1, 0, 1, true), 0, AppendOptions{}); !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.try(idempotent(1, 1, 0, 1, true), 0, AppendOptions{}); !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("not verified: %v", err)
 	}
 	x.append(idempotent(1, 1, 0, 1, true))
-	if _, err := x.try(idempotent(1, 1, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.try(idempotent(1, 1, 1, 1, false), 0, AppendOptions{}); !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("plain inside: %v", err)
 	}
 	if _, err := x.try(idempotent(1, 1, 1, 1, true), 0, AppendOptions{}); err != nil {
 		t.Errorf("open already: %v", err)
 	}
 	o := AppendOptions{Origin: OriginCoordinator, TxnV2: true}
-	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 5), 0, o); !errors.Is(err, ErrInvalidProducerEpoch) {
+	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 5), 0, o); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
 		t.Errorf("marker of the same epoch: %v", err)
 	}
 	if _, err := x.log.AppendAsLeader(marker(1, 2, true, 5), 0, o); err != nil {
@@ -160,14 +162,14 @@ func TestS039_transaction_fences(t *testing.T) {
 	if _, err := x.log.AppendAsLeader(marker(1, 2, true, 5), 0, o); err != nil {
 		t.Errorf("its repeat: %v", err)
 	}
-	if _, err := x.log.AppendAsLeader(marker(1, 3, true, 4), 0, o); !errors.Is(err, ErrCoordinatorFenced) {
+	if _, err := x.log.AppendAsLeader(marker(1, 3, true, 4), 0, o); !errors.Is(err, producer.ErrCoordinatorFenced) {
 		t.Errorf("older coordinator: %v", err)
 	}
-	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 5), 0, o); !errors.Is(err, ErrInvalidProducerEpoch) {
+	if _, err := x.log.AppendAsLeader(marker(1, 1, true, 5), 0, o); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
 		t.Errorf("older producer: %v", err)
 	}
 	// After a bump only sequence 0 can follow.
-	if _, err := x.try(idempotent(1, 2, 2, 1, true), 0, AppendOptions{TxnVerified: true}); !errors.Is(err, ErrOutOfOrderSequence) {
+	if _, err := x.try(idempotent(1, 2, 2, 1, true), 0, AppendOptions{TxnVerified: true}); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 		t.Errorf("sequence after a bump: %v", err)
 	}
 	x.append(idempotent(1, 2, 0, 1, true))
@@ -204,17 +206,17 @@ func TestB062_refused_batches_leave_no_trace(t *testing.T) {
 
 // Any bytes are either a snapshot, which then comes back byte for byte in content, or an error.
 func FuzzProducerSnapshot(f *testing.F) {
-	p := &producers{}
-	p.appended(idempotent(4000, 5, 0, 2, true), 0)
-	f.Add(formatSnapshot(p))
-	f.Add(formatSnapshot(&producers{}))
+	p := &producer.Table{}
+	p.Appended(idempotent(4000, 5, 0, 2, true), 0)
+	f.Add(producer.FormatSnapshot(p))
+	f.Add(producer.FormatSnapshot(&producer.Table{}))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		p, err := parseSnapshot(data)
+		p, err := producer.ParseSnapshot(data)
 		if err != nil {
 			return
 		}
-		again, err := parseSnapshot(formatSnapshot(&p))
-		if err != nil || len(again.byID) != len(p.byID) || len(again.open) != len(p.open) {
+		again, err := producer.ParseSnapshot(producer.FormatSnapshot(&p))
+		if err != nil || len(again.ByID) != len(p.ByID) || len(again.Open) != len(p.Open) {
 			t.Fatalf("%v", err)
 		}
 	})
@@ -226,18 +228,18 @@ func FuzzIndexes(f *testing.F) {
 	f.Add(unhex("0000018bcfe568050000003b"), int64(5000))
 	f.Add(unhex("00000000000000000fa000000000000000640000000000000069000000000000006a"), int64(100))
 	f.Fuzz(func(t *testing.T, data []byte, size int64) {
-		if es, err := parseOffsetIndex(data, size); err == nil {
-			if again, err := parseOffsetIndex(formatOffsetEntries(es), size); err != nil || len(again) != len(es) {
+		if es, err := index.ParseOffsetIndex(data, size); err == nil {
+			if again, err := index.ParseOffsetIndex(index.FormatOffsetEntries(es), size); err != nil || len(again) != len(es) {
 				t.Fatal(err)
 			}
 		}
-		if es, err := parseTimeIndex(data); err == nil {
-			if again, err := parseTimeIndex(formatTimeEntries(es)); err != nil || len(again) != len(es) {
+		if es, err := index.ParseTimeIndex(data); err == nil {
+			if again, err := index.ParseTimeIndex(index.FormatTimeEntries(es)); err != nil || len(again) != len(es) {
 				t.Fatal(err)
 			}
 		}
-		if es, err := parseTxnIndex(data, size); err == nil {
-			if again, err := parseTxnIndex(formatTxnEntries(es), size); err != nil || len(again) != len(es) {
+		if es, err := index.ParseTxnIndex(data, size); err == nil {
+			if again, err := index.ParseTxnIndex(index.FormatTxnEntries(es), size); err != nil || len(again) != len(es) {
 				t.Fatal(err)
 			}
 		}

@@ -74,7 +74,7 @@ func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 	if offset >= st.end {
 		return located{}, false, nil
 	}
-	pos, err := st.offsets.lookup(offset - seg.base)
+	pos, err := st.offsets.Lookup(offset - seg.base)
 	if err != nil {
 		pos = 0
 	}
@@ -201,7 +201,7 @@ func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 
 func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 	seg, st := v.list.segs[i], v.state(i)
-	rel, err := st.times.lookup(ts)
+	rel, err := st.times.Lookup(ts)
 	if err != nil {
 		rel = 0
 	}
@@ -350,7 +350,7 @@ func (v *View) UpperBound(d Data) (int64, error) {
 		return v.LogStartOffset, nil
 	}
 	st := v.state(d.segment)
-	rel, ok, err := st.offsets.offsetAfter(d.Position + int64(d.Length))
+	rel, ok, err := st.offsets.OffsetAfter(d.Position + int64(d.Length))
 	if err != nil {
 		return 0, v.readFailed(err)
 	}
@@ -370,13 +370,18 @@ func (v *View) AbortedTxns(start, end int64) []AbortedTxn {
 	out := []AbortedTxn{}
 	for i := v.list.find(start); i < len(v.list.segs); i++ {
 		for _, e := range v.state(i).txns {
-			if e.lastOffset >= start && e.firstOffset < end {
-				out = append(out, AbortedTxn{e.producerID, e.firstOffset})
+			if e.LastOffset >= start && e.FirstOffset < end {
+				out = append(out, AbortedTxn{e.ProducerID, e.FirstOffset})
 			}
-			if e.lastStableOffset >= end {
+			if e.LastStableOffset >= end {
 				return out
 			}
 		}
 	}
 	return out
+}
+
+// AbortedTxn is an aborted transaction as a Fetch response lists it.
+type AbortedTxn struct {
+	ProducerID, FirstOffset int64
 }

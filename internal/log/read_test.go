@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 )
 
@@ -173,7 +174,7 @@ func TestS047_S038_transactions(t *testing.T) {
 		}
 		v.Release()
 		x.close()
-		entries, err := parseTxnIndex(x.file(txnName(10)), 10)
+		entries, err := index.ParseTxnIndex(x.file(txnName(10)), 10)
 		if err != nil || fmt.Sprint(entries) != "[{1 10 18 15}]" {
 			t.Errorf("transaction index %v, %v", entries, err)
 		}
@@ -202,7 +203,7 @@ func TestS025_abort_across_segments(t *testing.T) {
 	}
 	x.remove(txnName(105))
 	x.open(recoverFrom(100))
-	if got := fmt.Sprint(must(parseTxnIndex(x.file(txnName(105)), 105))); got != "[{4000 100 105 106}]" {
+	if got := fmt.Sprint(must(index.ParseTxnIndex(x.file(txnName(105)), 105))); got != "[{4000 100 105 106}]" {
 		t.Errorf("rebuilt: %s", got)
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -37,7 +39,7 @@ func Open(o Options) (*Log, error) {
 		if err = l.split(far.base); err != nil {
 			break
 		}
-		l.epochs, l.epochsStale, l.producers, l.snapshotAt = epoch.Cache{}, false, producers{}, -1
+		l.epochs, l.epochsStale, l.producers, l.snapshotAt = epoch.Cache{}, false, producer.Table{}, -1
 		far, ld = nil, &loader{l: l}
 		err = ld.load()
 	}
@@ -286,7 +288,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		if err != nil || !whole && next < 0 {
 			return false, err
 		}
-		if txnErr != nil || !errors.Is(indexErr, errNoTimes) || len(st.times.entries) > 0 {
+		if txnErr != nil || !errors.Is(indexErr, index.ErrNoTimes) || len(st.times.Entries) > 0 {
 			l.event(Event{Kind: EventRebuilt, From: seg.base, To: st.end, Cause: fmt.Sprint(errors.Join(indexErr, txnErr))})
 		}
 		if overflows(seg.base, st.end-1) {
@@ -359,7 +361,7 @@ func (d *loader) rebuildTxnIndex(i int) error {
 		return err
 	}
 	st.txns = nil
-	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e txnEntry) { st.txns = append(st.txns, e) })
+	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) { st.txns = append(st.txns, e) })
 }
 
 // belowStart says whether all of segment i lies below the log start: nobody reads it any more, and a crash may have torn
@@ -373,8 +375,8 @@ func (d *loader) belowStart(i int) bool {
 func (d *loader) findEnd(i int) (bool, error) {
 	seg, st := d.segs[i], &d.states[i]
 	pos := int64(0)
-	if n := len(st.offsets.entries); n > 0 {
-		pos = int64(st.offsets.entries[n-1].pos)
+	if n := len(st.offsets.Entries); n > 0 {
+		pos = int64(st.offsets.Entries[n-1].Position)
 	}
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
@@ -382,8 +384,8 @@ func (d *loader) findEnd(i int) (bool, error) {
 		b, err := r.header(pos)
 		switch {
 		case err == io.EOF:
-			n := len(st.times.entries)
-			return n == 0 || seg.base+int64(st.times.entries[n-1].rel) < st.end, nil
+			n := len(st.times.Entries)
+			return n == 0 || seg.base+int64(st.times.Entries[n-1].RelativeOffset) < st.end, nil
 		case errors.Is(err, errTorn):
 			return false, nil
 		case err != nil:
@@ -436,7 +438,7 @@ func (d *loader) coverEpochs() error {
 	for i > 0 && d.segs[i].base > l.logStart {
 		i--
 	}
-	pos, err := d.states[i].offsets.lookup(l.logStart - d.segs[i].base)
+	pos, err := d.states[i].offsets.Lookup(l.logStart - d.segs[i].base)
 	if err != nil {
 		return err
 	}
@@ -608,7 +610,7 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 		}
 		info := describeBatch(b, 0)
 		st.add(seg.base, &info, &since, interval)
-		if aborted, ok := l.producers.appended(b, wall); ok {
+		if aborted, ok := l.producers.Appended(b, wall); ok {
 			st.txns = append(st.txns, aborted)
 		}
 		*expected = b.NextOffset()
@@ -722,7 +724,7 @@ func (d *loader) install() error {
 	l.active, l.activeMeta = d.states[last], d.lastMeta
 	if d.scanned == 0 {
 		if m := &l.activeMeta; m.offsetsWritten == 0 && m.timesWritten == 0 {
-			m.offsetsWritten, m.timesWritten, m.txnsWritten = len(l.active.offsets.entries), len(l.active.times.entries), len(l.active.txns)
+			m.offsetsWritten, m.timesWritten, m.txnsWritten = len(l.active.offsets.Entries), len(l.active.times.Entries), len(l.active.txns)
 		}
 		var err error
 		if l.activeMeta.firstTimestamp, err = firstTimestamp(d.segs[last].file, l.active.size); err != nil {
@@ -738,7 +740,7 @@ func (d *loader) install() error {
 	if err := d.restoreTxnIndexes(); err != nil {
 		return err
 	}
-	l.producers.replicated(l.hw)
+	l.producers.Replicated(l.hw)
 	if !l.o.Clean {
 		if err := l.checkSnapshots(); err != nil {
 			return err
@@ -748,7 +750,7 @@ func (d *loader) install() error {
 		return err
 	}
 	l.names = nil
-	if l.leo > l.logStart || len(l.producers.byID) > 0 {
+	if l.leo > l.logStart || len(l.producers.ByID) > 0 {
 		if err := l.writeSnapshot(l.leo, d.scanned > 0); err != nil && !IsFull(err) {
 			return err
 		}

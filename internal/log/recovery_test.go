@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -206,7 +207,7 @@ func TestA7_crash_after_the_bytes(t *testing.T) {
 	if f, ok, err := v.OffsetForTime(ts0+100, 110); err != nil || !ok || f.Offset != 100 {
 		t.Errorf("by time: %+v %v %v", f, ok, err)
 	}
-	if n := v.active.offsets.len(); n != 10 {
+	if n := v.active.offsets.Len(); n != 10 {
 		t.Errorf("%d index entries", n)
 	}
 	if e, ok := v.Epochs.Latest(); !ok || e.Epoch != 0 {
@@ -547,7 +548,7 @@ func TestSwapReplacesEverything(t *testing.T) {
 	x.append(exactly(100, ts0))
 	x.close()
 	x.put(logName(0)+swapSuffix, x.file(logName(0)))
-	x.put(txnName(0), formatTxnEntries([]txnEntry{{1, 0, 0, 1}}))
+	x.put(txnName(0), index.FormatTxnEntries([]index.TxnEntry{{ProducerID: 1, FirstOffset: 0, LastOffset: 0, LastStableOffset: 1}}))
 	x.open(clean)
 	v := x.log.View()
 	defer v.Release()
@@ -580,13 +581,13 @@ func TestTimeIndexThatEndsInZeros(t *testing.T) {
 			}
 		}
 		data := slices.Clone(x.file(name))
-		if len(data) < 2*timeEntrySize {
+		if len(data) < 2*index.TimeEntrySize {
 			t.Fatalf("%s has %d bytes", name, len(data))
 		}
 		if lost {
-			clear(data[len(data)-timeEntrySize:])
+			clear(data[len(data)-index.TimeEntrySize:])
 		} else {
-			data = append(data, make([]byte, 3*timeEntrySize)...)
+			data = append(data, make([]byte, 3*index.TimeEntrySize)...)
 		}
 		x.put(name, data)
 		x.open(clean)

@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -16,26 +18,9 @@ func (l *Log) restoreProducers(upTo int64) error {
 	if err != nil {
 		return err
 	}
-	p.keepBatches(&l.producers)
+	p.KeepBatches(&l.producers)
 	l.producers = p
 	return nil
-}
-
-// keepBatches takes from the state before a cut or a move the batches that are still in the log. A snapshot has only each
-// producer's last one, and a follower that has just cut its log may be the next leader, to whom all five are sent again.
-func (p *producers) keepBatches(before *producers) {
-	for id, st := range p.byID {
-		last, ok := st.lastBatch()
-		old := before.byID[id]
-		if !ok || old == nil || old.epoch != st.epoch {
-			continue
-		}
-		for i, m := range old.batches[:old.count] {
-			if m.lastOffset == last.lastOffset && i >= st.count {
-				st.batches, st.count = old.batches, i+1
-			}
-		}
-	}
 }
 
 // snapshotOffsets are the offsets of the snapshot files, ascending.
@@ -60,10 +45,10 @@ func (l *Log) snapshotOffsets() ([]int64, error) {
 // newestSnapshot is the producer state at the newest usable snapshot at or below upTo. Damaged ones are removed. A
 // snapshot does not tell which transactions were decided above the high watermark, so one that lies above it will
 // not do when there have been transactions: it is in above, so that they can be compared.
-func (l *Log) newestSnapshot(upTo, hw int64) (p producers, at int64, above *producers, err error) {
+func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above *producer.Table, err error) {
 	offsets, err := l.snapshotOffsets()
 	if err != nil {
-		return producers{}, 0, nil, err
+		return producer.Table{}, 0, nil, err
 	}
 	for _, o := range slices.Backward(offsets) {
 		if o > upTo || o < l.logStartForLoad() {
@@ -71,10 +56,10 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producers, at int64, above *prod
 		}
 		data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(o)))
 		if err != nil {
-			return producers{}, 0, nil, err
+			return producer.Table{}, 0, nil, err
 		}
-		p, err := parseSnapshot(data)
-		if err == nil && o > hw && p.seenMarkers() {
+		p, err := producer.ParseSnapshot(data)
+		if err == nil && o > hw && p.SeenMarkers() {
 			if above == nil {
 				above = &p
 			}
@@ -86,13 +71,13 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producers, at int64, above *prod
 		l.names = nil
 		l.event(Event{Kind: EventRebuilt, From: o, To: upTo, Cause: snapshotName(o) + ": " + err.Error()})
 		if err := removeIfExists(l.o.FS, l.path(snapshotName(o))); err != nil {
-			return producers{}, 0, nil, err
+			return producer.Table{}, 0, nil, err
 		}
 		if l.snapshotAt == o {
 			l.snapshotAt = -1
 		}
 	}
-	return producers{}, -1, above, nil
+	return producer.Table{}, -1, above, nil
 }
 
 // logStartForLoad is the log start as far as it is known while the log is loaded. A snapshot from below it is no use: what
@@ -106,7 +91,7 @@ func (l *Log) logStartForLoad() int64 {
 
 // replayProducers computes the producer state at upTo, with the transactions that were decided from hw on. Without a
 // snapshot it reads all batch headers.
-func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, upTo, hw int64) (producers, error) {
+func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, upTo, hw int64) (producer.Table, error) {
 	p, from, above, err := l.newestSnapshot(upTo, hw)
 	if err != nil {
 		return p, err
@@ -116,25 +101,25 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 			return p, err
 		}
 	}
-	known := slices.Clone(p.open)
+	known := slices.Clone(p.Open)
 	from = max(from, l.logStartForLoad()) // what lies below may not even be on disk
 	// How long ago a producer was last heard of is not known: it counts from now, so that a restart never makes a
 	// retry look new.
 	wall := l.now().UnixMilli()
-	for _, st := range p.byID {
-		st.lastSeen = max(st.lastSeen, wall)
+	for _, st := range p.ByID {
+		st.LastSeen = max(st.LastSeen, wall)
 	}
 	for i, seg := range segs {
 		st := state(i)
 		if st.end <= from || seg.base >= upTo {
 			continue
 		}
-		if err := l.replaySegment(&p, seg, st, from, upTo, wall, func(txnEntry) {}); err != nil {
+		if err := l.replaySegment(&p, seg, st, from, upTo, wall, func(index.TxnEntry) {}); err != nil {
 			return p, err
 		}
 	}
 	if above != nil {
-		p.forgetDecided(known, above)
+		p.ForgetDecided(known, above)
 	}
 	return p, nil
 }
@@ -143,15 +128,15 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 const recallBytes = 5 << 20
 
 // collectBatches adds to before the batches of known producers that lie below offset at in about the last bytes of a segment.
-func (p *producers) collectBatches(before map[int64][]batchMeta, seg *segment, st *segmentState, bytes, at int64) error {
+func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata, seg *segment, st *segmentState, bytes, at int64) error {
 	pos := int64(0)
-	for k := st.offsets.len() - 1; k >= 0; k-- {
-		e, err := st.offsets.at(k)
+	for k := st.offsets.Len() - 1; k >= 0; k-- {
+		e, err := st.offsets.At(k)
 		if err != nil {
 			return err
 		}
-		if int64(e.pos) < st.size-bytes {
-			pos = int64(e.pos)
+		if int64(e.Position) < st.size-bytes {
+			pos = int64(e.Position)
 			break
 		}
 	}
@@ -165,9 +150,9 @@ func (p *producers) collectBatches(before map[int64][]batchMeta, seg *segment, s
 		if err != nil {
 			return err
 		}
-		if known := p.byID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.epoch == b.ProducerEpoch() {
-			before[known.id] = append(before[known.id], batchMeta{firstSequence: b.BaseSequence(), lastSequence: b.LastSequence(),
-				offsetDelta: b.LastOffsetDelta(), lastOffset: b.LastOffset(), timestamp: b.MaxTimestamp()})
+		if known := p.ByID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.Epoch == b.ProducerEpoch() {
+			before[known.Id] = append(before[known.Id], producer.BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(),
+				OffsetDelta: b.LastOffsetDelta(), LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
 		}
 		pos += int64(b.Length())
 	}
@@ -175,12 +160,12 @@ func (p *producers) collectBatches(before map[int64][]batchMeta, seg *segment, s
 
 // recall brings back what a snapshot at offset at does not hold: the batches before each producer's last one. After a kill
 // a producer sends again all that was on its way, which may be five batches, and a segment may have been rolled among them.
-func (l *Log) recall(p *producers, segs []*segment, state func(int) *segmentState, at int64) error {
+func (l *Log) recall(p *producer.Table, segs []*segment, state func(int) *segmentState, at int64) error {
 	i := len(segs) - 1
 	for i >= 0 && segs[i].base >= at {
 		i--
 	}
-	if i < 0 || len(p.byID) == 0 || segs[i].base < l.logStartForLoad() || state(i).end < at {
+	if i < 0 || len(p.ByID) == 0 || segs[i].base < l.logStartForLoad() || state(i).end < at {
 		return nil
 	}
 	first, left := i, int64(recallBytes)
@@ -188,49 +173,34 @@ func (l *Log) recall(p *producers, segs []*segment, state func(int) *segmentStat
 		left -= state(first).size
 		first--
 	}
-	before := map[int64][]batchMeta{}
+	before := map[int64][]producer.BatchMetadata{}
 	for k := first; k <= i; k, left = k+1, recallBytes {
-		if err := p.collectBatches(before, segs[k], state(k), left, at); err != nil {
+		if err := collectBatches(p, before, segs[k], state(k), left, at); err != nil {
 			return err
 		}
 	}
 	for id, batches := range before {
-		known := p.byID[id]
-		last, ok := known.lastBatch()
-		if n := len(batches); !ok || known.count != 1 || batches[n-1].lastOffset != last.lastOffset || batches[n-1].lastSequence != last.lastSequence {
+		known := p.ByID[id]
+		last, ok := known.LastBatch()
+		if n := len(batches); !ok || known.Count != 1 || batches[n-1].LastOffset != last.LastOffset || batches[n-1].LastSequence != last.LastSequence {
 			continue
 		}
-		known.count = 0
-		for _, m := range batches[max(0, len(batches)-rememberedBatches):] {
-			known.remember(m)
+		known.Count = 0
+		for _, m := range batches[max(0, len(batches)-producer.RememberedBatches):] {
+			known.Remember(m)
 		}
 	}
 	return nil
 }
 
-// forgetDecided closes those transactions of known, which an older snapshot had open, that a newer one has not: the marker
-// that ended them was compacted away, with the data.
-func (p *producers) forgetDecided(known []openTxn, newer *producers) {
-	for _, t := range known {
-		st := p.byID[t.producerID]
-		if st == nil || st.txnFirstOffset != t.first {
-			continue
-		}
-		if later := newer.byID[t.producerID]; later == nil || later.txnFirstOffset != t.first {
-			st.txnFirstOffset = -1
-			p.removeOpen(t.first)
-		}
-	}
-}
-
 // replaySegment feeds the segment's batches in [from, upTo) to p. aborted hears of the transactions that end by abort.
-func (l *Log) replaySegment(p *producers, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(txnEntry)) error {
+func (l *Log) replaySegment(p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry)) error {
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
 	pos := int64(0)
 	if from > seg.base {
 		var err error
-		if pos, err = st.offsets.lookup(from - seg.base - 1); err != nil {
+		if pos, err = st.offsets.Lookup(from - seg.base - 1); err != nil {
 			return err
 		}
 	}
@@ -252,7 +222,7 @@ func (l *Log) replaySegment(p *producers, seg *segment, st *segmentState, from, 
 					return err
 				}
 			}
-			if e, ok := p.appended(b, wall); ok {
+			if e, ok := p.Appended(b, wall); ok {
 				aborted(e)
 			}
 		}
@@ -280,7 +250,7 @@ func (l *Log) checkSnapshots() error {
 		if err != nil {
 			return err
 		}
-		if _, err := parseSnapshot(data); err == nil {
+		if _, err := producer.ParseSnapshot(data); err == nil {
 			continue
 		}
 		l.names = nil
@@ -335,7 +305,7 @@ func (l *Log) removeSnapshots(matches func(int64) bool) error {
 
 // readTxnIndex reads the transaction index of a segment; a missing one is empty. rebuild says why it has to be made
 // anew; err is the disk's.
-func (l *Log) readTxnIndex(base int64) (entries []txnEntry, rebuild, err error) {
+func (l *Log) readTxnIndex(base int64) (entries []index.TxnEntry, rebuild, err error) {
 	data, err := vfs.ReadFile(l.o.FS, l.path(txnName(base)))
 	if isNotExist(err) {
 		return nil, nil, nil
@@ -343,7 +313,7 @@ func (l *Log) readTxnIndex(base int64) (entries []txnEntry, rebuild, err error) 
 	if err != nil {
 		return nil, nil, err
 	}
-	entries, rebuild = parseTxnIndex(data, base)
+	entries, rebuild = index.ParseTxnIndex(data, base)
 	return entries, rebuild, nil
 }
 
@@ -354,22 +324,22 @@ func (l *Log) readIndexes(base int64, st *segmentState) (rebuild, err error) {
 	if err != nil {
 		return missing(err)
 	}
-	if st.offsets.entries, rebuild = parseOffsetIndex(data, st.size); rebuild != nil {
+	if st.offsets.Entries, rebuild = index.ParseOffsetIndex(data, st.size); rebuild != nil {
 		return rebuild, nil
 	}
 	if data, err = vfs.ReadFile(l.o.FS, l.path(timeName(base))); err != nil {
 		return missing(err)
 	}
-	if st.times.entries, rebuild = parseTimeIndex(data); rebuild != nil {
+	if st.times.Entries, rebuild = index.ParseTimeIndex(data); rebuild != nil {
 		return rebuild, nil
 	}
-	if len(st.times.entries) == 0 && st.size > 0 {
+	if len(st.times.Entries) == 0 && st.size > 0 {
 		// Rightly so only where no record has a timestamp, or where none was due an entry yet: the headers tell.
-		return fmt.Errorf("%s: %w", timeName(base), errNoTimes), nil
+		return fmt.Errorf("%s: %w", timeName(base), index.ErrNoTimes), nil
 	}
-	if n := len(st.times.entries); n > 0 {
-		e := st.times.entries[n-1]
-		st.largest = timestampOffset{e.timestamp, base + int64(e.rel)}
+	if n := len(st.times.Entries); n > 0 {
+		e := st.times.Entries[n-1]
+		st.largest = timestampOffset{e.Timestamp, base + int64(e.RelativeOffset)}
 	}
 	return nil, nil
 }
@@ -394,11 +364,11 @@ func (l *Log) saveIndexes(base int64, st *segmentState, sync bool) error {
 		if err := removeIfExists(l.o.FS, l.path(txnName(base))); err != nil {
 			return err
 		}
-	} else if err := replace(l.o.FS, l.path(txnName(base)), formatTxnEntries(st.txns)); err != nil {
+	} else if err := replace(l.o.FS, l.path(txnName(base)), index.FormatTxnEntries(st.txns)); err != nil {
 		return err
 	}
-	if err := replace(l.o.FS, l.path(timeName(base)), formatTimeEntries(st.times.entries)); err != nil {
+	if err := replace(l.o.FS, l.path(timeName(base)), index.FormatTimeEntries(st.times.Entries)); err != nil {
 		return err
 	}
-	return replace(l.o.FS, l.path(indexName(base)), formatOffsetEntries(st.offsets.entries))
+	return replace(l.o.FS, l.path(indexName(base)), index.FormatOffsetEntries(st.offsets.Entries))
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -66,7 +67,7 @@ func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, in
 		st.largest = timestampOffset{b.maxTimestamp, b.last}
 	}
 	if *sinceIndexEntry > interval && st.size <= math.MaxInt32 {
-		st.offsets.entries = append(st.offsets.entries, offsetEntry{int32(b.last - base), int32(st.size)})
+		st.offsets.Entries = append(st.offsets.Entries, index.OffsetEntry{RelativeOffset: int32(b.last - base), Position: int32(st.size)})
 		st.addTimeEntry(base)
 		*sinceIndexEntry = 0
 	}
@@ -77,28 +78,28 @@ func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, in
 
 // addTimeEntry indexes the largest timestamp so far, if it is later than the last one indexed.
 func (st *segmentState) addTimeEntry(base int64) {
-	n := len(st.times.entries)
-	if st.largest.timestamp < 0 || n > 0 && st.times.entries[n-1].timestamp >= st.largest.timestamp {
+	n := len(st.times.Entries)
+	if st.largest.timestamp < 0 || n > 0 && st.times.Entries[n-1].Timestamp >= st.largest.timestamp {
 		return
 	}
-	st.times.entries = append(st.times.entries, timeEntry{st.largest.timestamp, int32(st.largest.offset - base)})
+	st.times.Entries = append(st.times.Entries, index.TimeEntry{Timestamp: st.largest.timestamp, RelativeOffset: int32(st.largest.offset - base)})
 }
 
 // cut is the state with everything from position pos on, which is offset end, taken away. The slices of st are
 // not disturbed by appends to the answer.
 func (st segmentState) cut(base, pos, end int64) segmentState {
 	n := 0
-	for n < len(st.offsets.entries) && int64(st.offsets.entries[n].pos) < pos {
+	for n < len(st.offsets.Entries) && int64(st.offsets.Entries[n].Position) < pos {
 		n++
 	}
-	st.offsets.entries = st.offsets.entries[:n:n]
+	st.offsets.Entries = st.offsets.Entries[:n:n]
 	n = 0
-	for n < len(st.times.entries) && base+int64(st.times.entries[n].rel) < end {
+	for n < len(st.times.Entries) && base+int64(st.times.Entries[n].RelativeOffset) < end {
 		n++
 	}
-	st.times.entries = st.times.entries[:n:n]
+	st.times.Entries = st.times.Entries[:n:n]
 	n = 0
-	for n < len(st.txns) && st.txns[n].lastOffset < end {
+	for n < len(st.txns) && st.txns[n].LastOffset < end {
 		n++
 	}
 	st.txns = st.txns[:n:n]
@@ -110,10 +111,10 @@ func (st segmentState) cut(base, pos, end int64) segmentState {
 func largestOf(f vfs.File, base int64, st *segmentState) (timestampOffset, error) {
 	largest := timestampOffset{record.NoTimestamp, base}
 	from := int64(0)
-	if n := len(st.times.entries); n > 0 {
-		e := st.times.entries[n-1]
-		largest = timestampOffset{e.timestamp, base + int64(e.rel)}
-		pos, err := st.offsets.lookup(int64(e.rel))
+	if n := len(st.times.Entries); n > 0 {
+		e := st.times.Entries[n-1]
+		largest = timestampOffset{e.Timestamp, base + int64(e.RelativeOffset)}
+		pos, err := st.offsets.Lookup(int64(e.RelativeOffset))
 		if err != nil {
 			return largest, err
 		}
@@ -146,12 +147,12 @@ func (l *Log) writeIndexes(create bool) (err error) {
 			err = fmt.Errorf("%w: %v", errPanic, r)
 		}
 	}()
-	err1 := writeIndexTail(l.o.FS, l.path(indexName(base)), offsetEntrySize, &m.offsetsWritten, len(st.offsets.entries), create,
-		func(from int) []byte { return formatOffsetEntries(st.offsets.entries[from:]) })
-	err2 := writeIndexTail(l.o.FS, l.path(timeName(base)), timeEntrySize, &m.timesWritten, len(st.times.entries), create,
-		func(from int) []byte { return formatTimeEntries(st.times.entries[from:]) })
-	err3 := writeIndexTail(l.o.FS, l.path(txnName(base)), txnEntrySize, &m.txnsWritten, len(st.txns), create && l.wantsTxnIndex(st.size),
-		func(from int) []byte { return formatTxnEntries(st.txns[from:]) })
+	err1 := writeIndexTail(l.o.FS, l.path(indexName(base)), index.OffsetEntrySize, &m.offsetsWritten, len(st.offsets.Entries), create,
+		func(from int) []byte { return index.FormatOffsetEntries(st.offsets.Entries[from:]) })
+	err2 := writeIndexTail(l.o.FS, l.path(timeName(base)), index.TimeEntrySize, &m.timesWritten, len(st.times.Entries), create,
+		func(from int) []byte { return index.FormatTimeEntries(st.times.Entries[from:]) })
+	err3 := writeIndexTail(l.o.FS, l.path(txnName(base)), index.TxnEntrySize, &m.txnsWritten, len(st.txns), create && l.wantsTxnIndex(st.size),
+		func(from int) []byte { return index.FormatTxnEntries(st.txns[from:]) })
 	return errors.Join(err1, err2, err3)
 }
 
@@ -233,46 +234,46 @@ func (l *Log) indexFiles(base int64) func(fileKind) (vfs.File, error) {
 // compactIndexes makes large indexes of a sealed segment live in their files, and small ones take no more memory than
 // they need.
 func compactIndexes(st segmentState, open func(fileKind) (vfs.File, error)) segmentState {
-	if n := len(st.offsets.entries); n > inMemoryIndexEntries {
+	if n := len(st.offsets.Entries); n > inMemoryIndexEntries {
 		if f, err := open(offsetIndexFile); err == nil {
-			st.offsets = offsetIndex{file: f, count: n}
+			st.offsets = index.Offsets{File: f, Count: n}
 		}
 	} else {
-		st.offsets.entries = append([]offsetEntry(nil), st.offsets.entries...)
+		st.offsets.Entries = append([]index.OffsetEntry(nil), st.offsets.Entries...)
 	}
-	if n := len(st.times.entries); n > inMemoryIndexEntries {
+	if n := len(st.times.Entries); n > inMemoryIndexEntries {
 		if f, err := open(timeIndexFile); err == nil {
-			st.times = timeIndex{file: f, count: n}
+			st.times = index.Times{File: f, Count: n}
 		}
 	} else {
-		st.times.entries = append([]timeEntry(nil), st.times.entries...)
+		st.times.Entries = append([]index.TimeEntry(nil), st.times.Entries...)
 	}
 	return st
 }
 
 // inMemory is st with its indexes read back into memory, for a sealed segment that becomes the last one again.
 func (st segmentState) inMemory() (segmentState, error) {
-	if st.offsets.file != nil {
-		entries := make([]offsetEntry, st.offsets.count)
+	if st.offsets.File != nil {
+		entries := make([]index.OffsetEntry, st.offsets.Count)
 		for i := range entries {
-			e, err := st.offsets.at(i)
+			e, err := st.offsets.At(i)
 			if err != nil {
 				return st, err
 			}
 			entries[i] = e
 		}
-		st.offsets = offsetIndex{entries: entries}
+		st.offsets = index.Offsets{Entries: entries}
 	}
-	if st.times.file != nil {
-		entries := make([]timeEntry, st.times.count)
+	if st.times.File != nil {
+		entries := make([]index.TimeEntry, st.times.Count)
 		for i := range entries {
-			e, err := st.times.at(i)
+			e, err := st.times.At(i)
 			if err != nil {
 				return st, err
 			}
 			entries[i] = e
 		}
-		st.times = timeIndex{entries: entries}
+		st.times = index.Times{Entries: entries}
 	}
 	return st, nil
 }

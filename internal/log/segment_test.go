@@ -23,8 +23,8 @@ func TestLargeIndexesLiveInTheirFiles(t *testing.T) {
 		v := x.log.View()
 		defer v.Release()
 		st := v.state(0)
-		if st.offsets.file == nil || st.times.file == nil || st.offsets.entries != nil || st.offsets.len() != n-1 {
-			t.Fatalf("%s: %d entries in memory, %d in all", when, len(st.offsets.entries), st.offsets.len())
+		if st.offsets.File == nil || st.times.File == nil || st.offsets.Entries != nil || st.offsets.Len() != n-1 {
+			t.Fatalf("%s: %d entries in memory, %d in all", when, len(st.offsets.Entries), st.offsets.Len())
 		}
 		for i := range n {
 			d, err := v.Read(int64(2*i+1), v.EndOffset, 1, true)

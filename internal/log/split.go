@@ -6,6 +6,8 @@ import (
 	"io"
 	"math"
 	"os"
+
+	"github.com/stelelog/stele/internal/log/index"
 )
 
 // overflowError says that a segment holds offsets which its indexes cannot express: brokers of older versions, and
@@ -38,13 +40,13 @@ func (l *Log) split(base int64) error {
 	if err != nil {
 		return err
 	}
-	aborted := map[int64]txnEntry{}
+	aborted := map[int64]index.TxnEntry{}
 	txns, _, err := l.readTxnIndex(base) // what it does not tell is found again when the log is opened
 	if err != nil {
 		return err
 	}
 	for _, e := range txns {
-		aborted[e.lastOffset] = e
+		aborted[e.LastOffset] = e
 	}
 	w := &cleanedWriter{l: l, dir: l.o.Dir, limit: math.MaxInt32}
 	defer w.close()

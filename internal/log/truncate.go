@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -99,7 +100,7 @@ func findCut(seg *segment, st *segmentState, offset int64) (pos, end int64, err 
 	if offset >= st.end {
 		return st.size, st.end, nil
 	}
-	if pos, err = st.offsets.lookup(offset - seg.base); err != nil {
+	if pos, err = st.offsets.Lookup(offset - seg.base); err != nil {
 		return 0, 0, err
 	}
 	r := newHeaderReader(seg.file, st.size)
@@ -239,7 +240,7 @@ func (l *Log) afterCut() error {
 			return err
 		}
 	}
-	l.producers.replicated(l.hw)
+	l.producers.Replicated(l.hw)
 	if l.recoveryPoint.Load() > l.leo {
 		l.recoveryPoint.Store(l.leo)
 		l.positionsUnsaved = true
@@ -305,7 +306,7 @@ func (l *Log) dropAll(offset int64) error {
 	l.active, l.activeMeta = emptyState(offset), l.newMeta()
 	l.logStart, l.leo, l.hw, l.heldFrom = offset, offset, offset, -1
 	l.epochs, l.epochsStale = epoch.Cache{}, true
-	l.producers = producers{}
+	l.producers = producer.Table{}
 	l.recoveryPoint.Store(offset)
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -290,7 +291,7 @@ func TestIndexRisesAfterACut(t *testing.T) {
 			x.append(batch(1, 150, ts0+int64(i)))
 		}
 		x.close()
-		if _, err := parseOffsetIndex(x.file(indexName(0)), 1<<20); err != nil {
+		if _, err := index.ParseOffsetIndex(x.file(indexName(0)), 1<<20); err != nil {
 			t.Errorf("cut at %d: %v", 3*cut, err)
 		}
 		if problems, err := Verify(x.fs, x.dir); err != nil || len(problems) > 0 {

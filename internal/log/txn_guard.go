@@ -1,6 +1,7 @@
 package log
 
 import (
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 )
 
@@ -33,9 +34,9 @@ type guard struct {
 func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	st := l.producers.byID[b.ProducerID()]
-	if st != nil && st.epoch == b.ProducerEpoch() {
-		if _, duplicate := st.duplicate(b.BaseSequence(), b.LastSequence()); duplicate {
+	st := l.producers.ByID[b.ProducerID()]
+	if st != nil && st.Epoch == b.ProducerEpoch() {
+		if _, duplicate := st.Duplicate(b.BaseSequence(), b.LastSequence()); duplicate {
 			return TxnGuard{}, nil
 		}
 	}
@@ -51,12 +52,12 @@ func (l *Log) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (T
 }
 
 func (l *Log) guardTxn(id int64, e int16, first int32, v2 bool) (TxnGuard, error) {
-	if st := l.producers.byID[id]; st != nil {
+	if st := l.producers.ByID[id]; st != nil {
 		switch {
-		case st.epoch == e && st.txnFirstOffset >= 0:
+		case st.Epoch == e && st.TxnFirstOffset >= 0:
 			return TxnGuard{}, nil
-		case e < st.epoch:
-			return TxnGuard{}, &InvalidProducerEpochError{id, e, st.epoch}
+		case e < st.Epoch:
+			return TxnGuard{}, &producer.InvalidProducerEpochError{ProducerID: id, Epoch: e, Current: st.Epoch}
 		}
 	}
 	if !v2 && !l.config.Load().TxnVerificationStrict {

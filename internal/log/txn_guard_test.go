@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 )
 
@@ -33,11 +34,11 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	b := idempotent(1, 0, 0, 2, true)
 	g := x.guarded(b, false)
 	x.end(marker(1, 0, false, 0))
-	if _, err := x.verified(b, g); !errors.Is(err, ErrInvalidTxnState) || x.leo() != 1 {
+	if _, err := x.verified(b, g); !errors.Is(err, producer.ErrInvalidTxnState) || x.leo() != 1 {
 		t.Errorf("late answer: %v, end %d", err, x.leo())
 	}
 	again := x.guarded(b, false)
-	if _, err := x.verified(b, g); !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.verified(b, g); !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("the old guard beside a new one: %v", err)
 	}
 	if info, err := x.verified(b, again); err != nil || info.BaseOffset != 1 {
@@ -61,7 +62,7 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	if info, err := x.verified(idempotent(1, 0, 2, 1, true), TxnGuard{}); err != nil || !info.Duplicate {
 		t.Errorf("duplicate: %+v, %v", info, err)
 	}
-	if _, err := x.verified(idempotent(1, 0, 3, 1, true), TxnGuard{}); !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.verified(idempotent(1, 0, 3, 1, true), TxnGuard{}); !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("the next transaction, not verified: %v", err)
 	}
 }
@@ -89,7 +90,7 @@ func TestT023_marker_of_the_transaction_before(t *testing.T) {
 	if _, err := x.log.AppendAsLeader(marker(1, 3, false, 0), 0, AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := x.verified(after, g); !errors.Is(err, ErrInvalidProducerEpoch) {
+	if _, err := x.verified(after, g); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
 		t.Errorf("%v", err)
 	}
 }
@@ -103,7 +104,7 @@ func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 	five, zero := idempotent(1, 0, 5, 1, true), idempotent(1, 0, 0, 5, true)
 	high := x.guarded(five, false)
 	low := x.guarded(zero, false)
-	var order *OutOfOrderSequenceError
+	var order *producer.OutOfOrderSequenceError
 	if _, err := x.verified(five, high); !errors.As(err, &order) || order.Expected != 0 {
 		t.Errorf("5 before 0: %v", err)
 	}
@@ -114,14 +115,14 @@ func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 		t.Errorf("5 after 0: %v", err)
 	}
 	bumped := idempotent(1, 1, 0, 1, true)
-	if _, err := x.verified(bumped, TxnGuard{}); !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.verified(bumped, TxnGuard{}); !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("another epoch in an open transaction: %v", err)
 	}
 	x.guarded(idempotent(1, 1, 3, 1, true), false)
 	if _, err := x.verified(bumped, x.guarded(bumped, false)); err != nil {
 		t.Error(err)
 	}
-	if _, err := x.log.GuardTxn(five, false); !errors.Is(err, ErrInvalidProducerEpoch) {
+	if _, err := x.log.GuardTxn(five, false); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
 		t.Errorf("an older epoch is asked about: %v", err)
 	}
 }
@@ -135,7 +136,7 @@ func TestVerificationOff(t *testing.T) {
 		c.TxnVerificationStrict = strict
 		x := newTester(t, c).open()
 		five := idempotent(1, 0, 5, 1, true)
-		if _, err := x.verified(five, x.guarded(five, true)); !errors.Is(err, ErrOutOfOrderSequence) {
+		if _, err := x.verified(five, x.guarded(five, true)); !errors.Is(err, producer.ErrOutOfOrderSequence) {
 			t.Errorf("strict %t: version 2 begins at 5: %v", strict, err)
 		}
 		other := idempotent(2, 0, 5, 1, true)
@@ -147,7 +148,7 @@ func TestVerificationOff(t *testing.T) {
 			t.Errorf("strict %t: version 1 begins at 5: %v", strict, err)
 		}
 		_, err = x.verified(idempotent(3, 0, 0, 1, true), TxnGuard{})
-		if strict != errors.Is(err, ErrInvalidTxnState) {
+		if strict != errors.Is(err, producer.ErrInvalidTxnState) {
 			t.Errorf("strict %t: not verified: %v", strict, err)
 		}
 	}
@@ -166,7 +167,7 @@ func TestGuardsAreForgotten(t *testing.T) {
 	}
 	x.now = x.now.Add(time.Millisecond)
 	x.log.ExpireProducers()
-	if _, err := x.verified(b, g); len(x.log.guards) != 0 || !errors.Is(err, ErrInvalidTxnState) {
+	if _, err := x.verified(b, g); len(x.log.guards) != 0 || !errors.Is(err, producer.ErrInvalidTxnState) {
 		t.Errorf("%d guards are left; append: %v", len(x.log.guards), err)
 	}
 	for id := range int64(maxGuards + 5) {

@@ -3,6 +3,8 @@ package log
 import (
 	"strings"
 
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -18,7 +20,7 @@ const emptyTxnIndexFrom = 1 << 20
 
 // wantsTxnIndex says whether a segment of this size gets a transaction index without entries. mu is held.
 func (l *Log) wantsTxnIndex(size int64) bool {
-	return size >= emptyTxnIndexFrom && l.producers.seenMarkers()
+	return size >= emptyTxnIndexFrom && l.producers.SeenMarkers()
 }
 
 // restoreTxnIndexes finds the aborted transactions of those segments whose transaction index was lost. Segments that were
@@ -39,20 +41,20 @@ func (d *loader) restoreTxnIndexes() error {
 	for i := first; i <= last; i++ {
 		seg, st := d.segs[i], &d.states[i]
 		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(seg.base))); err == nil {
-			if known, err := parseSnapshot(data); err == nil {
+			if known, err := producer.ParseSnapshot(data); err == nil {
 				p = known // it has seen what was compacted away since
 			}
 		}
-		take := func(txnEntry) {}
+		take := func(index.TxnEntry) {}
 		mine := lost[0] == i
 		if mine {
 			lost = append(lost[1:], -1)
-			take = func(e txnEntry) { st.txns = append(st.txns, e) }
+			take = func(e index.TxnEntry) { st.txns = append(st.txns, e) }
 		}
 		if err := l.replaySegment(&p, seg, st, seg.base, st.end, wall, take); err != nil {
 			return err
 		}
-		if mine && (len(st.txns) > 0 || st.size >= emptyTxnIndexFrom && p.seenMarkers()) {
+		if mine && (len(st.txns) > 0 || st.size >= emptyTxnIndexFrom && p.SeenMarkers()) {
 			if err := d.saveTxnIndex(i); err != nil {
 				return err
 			}
@@ -67,7 +69,7 @@ func (d *loader) saveTxnIndex(i int) error {
 	if len(st.txns) > 0 {
 		l.event(Event{Kind: EventRebuilt, From: seg.base, To: st.end, Cause: txnName(seg.base) + ": lost"})
 	}
-	err := vfs.ReplaceFileSynced(l.o.FS, l.path(txnName(seg.base)), formatTxnEntries(st.txns))
+	err := vfs.ReplaceFileSynced(l.o.FS, l.path(txnName(seg.base)), index.FormatTxnEntries(st.txns))
 	if err != nil && !IsFull(err) {
 		return err
 	}
@@ -85,7 +87,7 @@ func (d *loader) saveTxnIndex(i int) error {
 // lostTxnIndexes are the segments that may have had a transaction index, and have none.
 func (d *loader) lostTxnIndexes() ([]int, error) {
 	l := d.l
-	has, transactional := map[string]bool{}, l.producers.seenMarkers()
+	has, transactional := map[string]bool{}, l.producers.SeenMarkers()
 	names := l.names
 	if names == nil { // they have changed
 		var err error
@@ -108,7 +110,7 @@ func (d *loader) lostTxnIndexes() ([]int, error) {
 			continue
 		}
 		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(st.end))); err == nil {
-			if p, err := parseSnapshot(data); err == nil && !p.seenMarkers() {
+			if p, err := producer.ParseSnapshot(data); err == nil && !p.SeenMarkers() {
 				continue
 			}
 		} else if !isNotExist(err) {

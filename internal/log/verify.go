@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -94,8 +96,8 @@ type verifier struct {
 	batches    int
 	// gaps: offsets are missing between batches or in them, as compaction leaves them.
 	gaps      bool
-	producers producers // as the batches tell it
-	snapshots []int64   // that are still to be compared with it, by offset
+	producers producer.Table // as the batches tell it
+	snapshots []int64        // that are still to be compared with it, by offset
 }
 
 func (v *verifier) report() Report {
@@ -137,7 +139,7 @@ func (v *verifier) segment(base int64) error {
 	}
 	ends := map[int64]int64{} // position of each batch -> its last offset
 	markers := map[int64]bool{}
-	var aborted []txnEntry
+	var aborted []index.TxnEntry
 	times := map[int64]int64{}
 	largest := record.NoTimestamp
 	if base < v.nextOffset {
@@ -153,7 +155,7 @@ func (v *verifier) segment(base int64) error {
 		v.batch(name, b)
 		// What lies below the log start is forgotten by a start, or still known.
 		if b.BaseOffset() >= v.logStart {
-			if e, ok := v.producers.appended(b, 0); ok {
+			if e, ok := v.producers.Appended(b, 0); ok {
 				aborted = append(aborted, e)
 			}
 		}
@@ -222,15 +224,15 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 	if err != nil {
 		return err
 	}
-	entries, err := parseOffsetIndex(data, size)
+	entries, err := index.ParseOffsetIndex(data, size)
 	if err != nil {
 		v.found(name, -1, "%v", err)
 	}
 	for _, e := range entries {
-		if last, ok := ends[int64(e.pos)]; !ok {
-			v.found(name, base+int64(e.rel), "no batch begins at position %d", e.pos)
-		} else if last > base+int64(e.rel) {
-			v.found(name, base+int64(e.rel), "the batch at position %d ends at %d", e.pos, last)
+		if last, ok := ends[int64(e.Position)]; !ok {
+			v.found(name, base+int64(e.RelativeOffset), "no batch begins at position %d", e.Position)
+		} else if last > base+int64(e.RelativeOffset) {
+			v.found(name, base+int64(e.RelativeOffset), "the batch at position %d ends at %d", e.Position, last)
 		}
 	}
 	name = timeName(base)
@@ -238,31 +240,31 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 		return err
 	}
 	// Zeros are room that Kafka makes for entries to come, and which a start does not trust.
-	for len(data) >= timeEntrySize && bytes.Count(data[len(data)-timeEntrySize:], []byte{0}) == timeEntrySize {
-		data = data[:len(data)-timeEntrySize]
+	for len(data) >= index.TimeEntrySize && bytes.Count(data[len(data)-index.TimeEntrySize:], []byte{0}) == index.TimeEntrySize {
+		data = data[:len(data)-index.TimeEntrySize]
 	}
-	stamps, err := parseTimeIndex(data)
+	stamps, err := index.ParseTimeIndex(data)
 	if err != nil {
 		v.found(name, -1, "%v", err)
 	}
 	for _, e := range stamps {
-		if t, ok := times[base+int64(e.rel)]; !ok {
-			v.found(name, base+int64(e.rel), "no batch ends there")
-		} else if t > e.timestamp {
-			v.found(name, base+int64(e.rel), "a record up to there is of %d, later than %d", t, e.timestamp)
+		if t, ok := times[base+int64(e.RelativeOffset)]; !ok {
+			v.found(name, base+int64(e.RelativeOffset), "no batch ends there")
+		} else if t > e.Timestamp {
+			v.found(name, base+int64(e.RelativeOffset), "a record up to there is of %d, later than %d", t, e.Timestamp)
 		}
 	}
 	return nil
 }
 
 // transactions compares a segment's index of aborted transactions with its markers.
-func (v *verifier) transactions(base int64, markers map[int64]bool, aborted []txnEntry) error {
+func (v *verifier) transactions(base int64, markers map[int64]bool, aborted []index.TxnEntry) error {
 	name := txnName(base)
 	data, err := v.read(name)
 	if err != nil {
 		return err
 	}
-	entries, err := parseTxnIndex(data, base)
+	entries, err := index.ParseTxnIndex(data, base)
 	if err != nil {
 		v.found(name, -1, "%v", err)
 		return nil
@@ -271,15 +273,15 @@ func (v *verifier) transactions(base int64, markers map[int64]bool, aborted []tx
 		return nil // compaction may have taken markers, and transactions' first records
 	}
 	for _, e := range entries {
-		if !markers[e.lastOffset] {
-			v.found(name, e.lastOffset, "no marker is there, which an aborted transaction of producer %d should end with", e.producerID)
+		if !markers[e.LastOffset] {
+			v.found(name, e.LastOffset, "no marker is there, which an aborted transaction of producer %d should end with", e.ProducerID)
 		}
 	}
 	for _, want := range aborted {
-		if !slices.ContainsFunc(entries, func(e txnEntry) bool {
-			return e.producerID == want.producerID && e.firstOffset <= want.firstOffset && e.lastOffset == want.lastOffset
+		if !slices.ContainsFunc(entries, func(e index.TxnEntry) bool {
+			return e.ProducerID == want.ProducerID && e.FirstOffset <= want.FirstOffset && e.LastOffset == want.LastOffset
 		}) {
-			v.found(name, want.lastOffset, "the aborted transaction of producer %d from offset %d is not in it", want.producerID, want.firstOffset)
+			v.found(name, want.LastOffset, "the aborted transaction of producer %d from offset %d is not in it", want.ProducerID, want.FirstOffset)
 		}
 	}
 	return nil
@@ -304,7 +306,7 @@ func (v *verifier) snapshotsTo(offset int64) error {
 		if err != nil {
 			return err
 		}
-		p, err := parseSnapshot(data)
+		p, err := producer.ParseSnapshot(data)
 		if err != nil {
 			v.found(name, -1, "%v", err)
 			continue
@@ -318,26 +320,26 @@ func (v *verifier) snapshotsTo(offset int64) error {
 }
 
 // compare says where a snapshot contradicts the batches below it. A producer that is not in it may have expired.
-func (v *verifier) compare(name string, at int64, p *producers) {
-	for id, st := range p.byID {
-		if last, ok := st.lastBatch(); ok && last.lastOffset >= at {
-			v.found(name, last.lastOffset, "producer %d has its last batch at or above the snapshot's own offset", id)
+func (v *verifier) compare(name string, at int64, p *producer.Table) {
+	for id, st := range p.ByID {
+		if last, ok := st.LastBatch(); ok && last.LastOffset >= at {
+			v.found(name, last.LastOffset, "producer %d has its last batch at or above the snapshot's own offset", id)
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(v.producers.byID)) {
-		want, got := v.producers.byID[id], p.byID[id]
+	for _, id := range slices.Sorted(maps.Keys(v.producers.ByID)) {
+		want, got := v.producers.ByID[id], p.ByID[id]
 		if got == nil {
 			continue
 		}
-		w, wok := want.lastBatch()
-		g, gok := got.lastBatch()
+		w, wok := want.LastBatch()
+		g, gok := got.LastBatch()
 		switch {
-		case got.epoch < want.epoch:
-			v.found(name, -1, "producer %d has epoch %d, its batches %d", id, got.epoch, want.epoch)
-		case got.epoch == want.epoch && wok && (!gok || g.lastOffset < w.lastOffset || !v.gaps && (g.lastOffset != w.lastOffset || g.lastSequence != w.lastSequence)):
-			v.found(name, w.lastOffset, "producer %d has its last batch there, with sequence %d; the snapshot says offset %d, sequence %d", id, w.lastSequence, g.lastOffset, g.lastSequence)
-		case !v.gaps && want.txnFirstOffset != got.txnFirstOffset && (got.txnFirstOffset < 0 || got.txnFirstOffset >= v.firstSeen):
-			v.found(name, want.txnFirstOffset, "producer %d has an open transaction since offset %d, the snapshot says %d (-1: none)", id, want.txnFirstOffset, got.txnFirstOffset)
+		case got.Epoch < want.Epoch:
+			v.found(name, -1, "producer %d has epoch %d, its batches %d", id, got.Epoch, want.Epoch)
+		case got.Epoch == want.Epoch && wok && (!gok || g.LastOffset < w.LastOffset || !v.gaps && (g.LastOffset != w.LastOffset || g.LastSequence != w.LastSequence)):
+			v.found(name, w.LastOffset, "producer %d has its last batch there, with sequence %d; the snapshot says offset %d, sequence %d", id, w.LastSequence, g.LastOffset, g.LastSequence)
+		case !v.gaps && want.TxnFirstOffset != got.TxnFirstOffset && (got.TxnFirstOffset < 0 || got.TxnFirstOffset >= v.firstSeen):
+			v.found(name, want.TxnFirstOffset, "producer %d has an open transaction since offset %d, the snapshot says %d (-1: none)", id, want.TxnFirstOffset, got.TxnFirstOffset)
 		}
 	}
 }

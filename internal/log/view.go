@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -149,9 +150,9 @@ type segmentState struct {
 	size    int64 // bytes
 	end     int64 // offset after the last batch; base when empty
 	largest timestampOffset
-	offsets offsetIndex
-	times   timeIndex
-	txns    []txnEntry
+	offsets index.Offsets
+	times   index.Times
+	txns    []index.TxnEntry
 }
 
 // segment is one .log file. It is closed when neither the log nor a view refers to it.
@@ -199,10 +200,10 @@ func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 // hold keeps the segment's files open for those who still read them: their names are about to go.
 func (s *segment) hold() {
 	holdFile(s.file)
-	if f := s.sealed.offsets.file; f != nil {
+	if f := s.sealed.offsets.File; f != nil {
 		holdFile(f)
 	}
-	if f := s.sealed.times.file; f != nil {
+	if f := s.sealed.times.File; f != nil {
 		holdFile(f)
 	}
 }
@@ -212,10 +213,10 @@ func (s *segment) release() {
 		return
 	}
 	s.file.Close()
-	if s.sealed.offsets.file != nil {
-		s.sealed.offsets.file.Close()
+	if s.sealed.offsets.File != nil {
+		s.sealed.offsets.File.Close()
 	}
-	if s.sealed.times.file != nil {
-		s.sealed.times.file.Close()
+	if s.sealed.times.File != nil {
+		s.sealed.times.File.Close()
 	}
 }

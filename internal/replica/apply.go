@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // assignment is one partition as the cluster has decided on it.
@@ -148,9 +149,9 @@ func (m *Manager) dropVanished(img *metadata.Image, tell *storm) {
 	for _, p := range m.partitions() {
 		t, ok := img.TopicByID(p.topicID)
 		if !ok {
-			m.drop(p, ErrUnknownTopicOrPartition, "topic deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", tell)
 		} else if _, ok := t.Partition(p.id); !ok {
-			m.drop(p, ErrUnknownTopicOrPartition, "partition deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "partition deleted", tell)
 		}
 	}
 }
@@ -159,7 +160,7 @@ func (m *Manager) dropVanished(img *metadata.Image, tell *storm) {
 func (m *Manager) dropTopic(id metadata.UUID, tell *storm) {
 	for _, p := range m.partitions() {
 		if p.topicID == id {
-			m.drop(p, ErrUnknownTopicOrPartition, "topic deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", tell)
 		}
 	}
 }
@@ -183,8 +184,8 @@ func (m *Manager) dropMoved(changed []assignment, tell *storm) {
 	for _, a := range changed {
 		p := m.hosted(a)
 		if p != nil && !slices.Contains(a.state.Replicas, m.o.BrokerID) {
-			m.drop(p, &NotLeaderOrFollowerError{Topic: p.topic, Partition: p.id,
-				Current: LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}}, "reassigned to other brokers", tell)
+			m.drop(p, &core.NotLeaderOrFollowerError{Topic: p.topic, Partition: p.id,
+				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}}, "reassigned to other brokers", tell)
 		}
 	}
 }
@@ -227,7 +228,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 	if p == nil || p.Err() != nil {
 		return
 	}
-	l := LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch,
+	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch,
 		Replicas: a.state.Replicas, ISR: a.state.ISR, Recovering: a.state.RecoveryState == metadata.Recovering}
 	if l.Leader == m.o.BrokerID {
 		m.fetchers.forget(p)
@@ -239,7 +240,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 			m.lost(p.topicID, p.id)
 		case changed:
 			pos := p.Positions()
-			if l.Recovering && (was.Kind != RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
+			if l.Recovering && (was.Kind != core.RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
 				tell.uncleanElection(is, pos)
 			}
 			tell.roleChange(was, is, pos.End, a)
@@ -305,7 +306,7 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	if assigned == metadata.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
 		return "", nil
 	}
-	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: ErrDirectoryMissing}
+	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing}
 }
 
 // notOpened keeps why a partition that belongs here has no log, as the answer to whoever asks for it.
@@ -321,8 +322,8 @@ func (m *Manager) notOpened(a assignment, err error) {
 		}
 		return
 	}
-	if errors.Is(err, ErrDirectoryMissing) {
-		if !errors.Is(before, ErrDirectoryMissing) {
+	if errors.Is(err, core.ErrDirectoryMissing) {
+		if !errors.Is(before, core.ErrDirectoryMissing) {
 			m.o.Logger.Error("replica not opened: bring its log directory back, or delete the topic", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return
@@ -484,7 +485,7 @@ func directoryOf(state *metadata.Partition, broker int32) metadata.UUID {
 }
 
 // proposeISR asks the controller for an ISR change.
-func (m *Manager) proposeISR(p *Partition, change AlterPartition) {
+func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
 	what := "expand"
 	if change.Joining < 0 {
 		what = "shrink"
@@ -494,18 +495,18 @@ func (m *Manager) proposeISR(p *Partition, change AlterPartition) {
 	m.sendISR(p, change)
 }
 
-func (m *Manager) sendISR(p *Partition, change AlterPartition) {
+func (m *Manager) sendISR(p *Partition, change core.AlterPartition) {
 	if m.o.AlterPartition == nil {
-		p.alterPartitionDone(change, AlterRefused, LeaderAndISR{})
+		p.alterPartitionDone(change, core.AlterRefused, core.LeaderAndISR{})
 		return
 	}
-	m.o.AlterPartition(p.topicID, change, func(outcome AlterOutcome, returned LeaderAndISR) {
+	m.o.AlterPartition(p.topicID, change, func(outcome core.AlterOutcome, returned core.LeaderAndISR) {
 		was, is, reaction := p.alterPartitionDone(change, outcome, returned)
 		switch reaction {
-		case AlterAdopted:
+		case core.AlterAdopted:
 			m.tellISR(p, was, is)
-		case AlterRetry:
-			time.AfterFunc(AlterPartitionRetry, func() {
+		case core.AlterRetry:
+			time.AfterFunc(core.AlterPartitionRetry, func() {
 				select {
 				case <-m.closing:
 				default:

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -174,7 +175,7 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	}
 	n.img = d.Apply(9, 0)
 	n.m.Apply(n.img, d)
-	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != RoleLeader {
+	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != core.RoleLeader {
 		t.Error("something was lost")
 	}
 	if _, err := n.m.Partition("goes", 0); kind(err) != "3" {
@@ -193,7 +194,7 @@ func TestFirstDeltaAfterLoad(t *testing.T) {
 	}
 	n.start()
 	n.create("other", 1)
-	if p := n.partition("t"); p.Role().Kind != RoleLeader || p.Positions().End != 2 {
+	if p := n.partition("t"); p.Role().Kind != core.RoleLeader || p.Positions().End != 2 {
 		t.Errorf("%+v", p.Role())
 	}
 }
@@ -209,8 +210,8 @@ func TestReassignedAway(t *testing.T) {
 	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]metadata.UUID, 1)
 	n.replay(c)
 	_, err := n.m.Partition("t", 0)
-	var not *NotLeaderOrFollowerError
-	if !errors.As(err, &not) || not.Current != (LeaderAndEpoch{2, 1}) {
+	var not *core.NotLeaderOrFollowerError
+	if !errors.As(err, &not) || not.Current != (core.LeaderAndEpoch{Leader: 2, Epoch: 1}) {
 		t.Errorf("%v", err)
 	}
 	if _, _, err := p.AppendCoordinator(stamped(1, 0), -1, -1, CoordinatorAppend{}); kind(err) != "6" {
@@ -225,8 +226,8 @@ func TestLeaderless(t *testing.T) {
 	n.create("t", 1)
 	n.elect("t", -1)
 	r := n.produce("t", stamped(1, 0))
-	var not *NotLeaderOrFollowerError
-	if !errors.As(r.Err, &not) || not.Current != (LeaderAndEpoch{-1, 1}) {
+	var not *core.NotLeaderOrFollowerError
+	if !errors.As(r.Err, &not) || not.Current != (core.LeaderAndEpoch{Leader: -1, Epoch: 1}) {
 		t.Errorf("%v", r.Err)
 	}
 }
@@ -456,7 +457,7 @@ func TestClosedManager(t *testing.T) {
 		"list": n.m.ListOffsets(ListOffsetsRequest{Version: 1, Partitions: []ListOffsetsPartition{{Topic: "t", Timestamp: -1}}})[0].Err,
 		"err":  p.Err(),
 	} {
-		if !errors.Is(err, ErrClosed) {
+		if !errors.Is(err, core.ErrClosed) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -540,7 +541,7 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
 		var storage *log.StorageError
-		if errors.Is(err, ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
+		if errors.Is(err, core.ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
 			t.Errorf("t-%d: %v", p, err)
 		}
 	}
@@ -583,7 +584,7 @@ func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	n.partition("t").shrinkISR(time.Now().Add(time.Hour))
-	(<-n.altered).done(AlterAccepted, LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
+	(<-n.altered).done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")})
 	n.setISR("t", 1)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -47,7 +48,7 @@ func BenchmarkFetchIdle(b *testing.B) {
 	n := onDisk(b)
 	const partitions = 100
 	n.create("t", partitions)
-	req := FetchRequest{ReplicaID: ConsumerID, Version: 16, MinBytes: 1, MaxBytes: 1 << 20}
+	req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: 1 << 20}
 	for p := range int32(partitions) {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: "t", Partition: p, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1 << 20})
 	}

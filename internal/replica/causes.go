@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // KRaft's records say what the controller changed and not why. The causes here are read from the metadata before and
@@ -59,7 +60,7 @@ func electionCause(before, after *metadata.Image, a assignment) (reason ledger.R
 }
 
 // isrCause says why each replica left or joined an in-sync set.
-func isrCause(img *metadata.Image, was, is *Role) string {
+func isrCause(img *metadata.Image, was, is *core.Role) string {
 	var causes []string
 	p, known := img.Partition(is.Topic, is.Partition)
 	for _, id := range was.ISR {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // HighWatermarkOffset, as the offset of DeleteRecords, stands for the high watermark.
@@ -32,7 +33,7 @@ func (m *Manager) DeleteRecords(ctx context.Context, timeout time.Duration, req 
 	partitions := make([]*Partition, len(req))
 	targets := make([]int64, len(req))
 	for i, in := range req {
-		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: NoOffset}
+		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: core.NoOffset}
 		p, err := m.Partition(in.Topic, in.Partition)
 		if err == nil {
 			targets[i], err = p.deleteRecords(in.Offset)
@@ -70,7 +71,7 @@ func (m *Manager) DeleteRecords(ctx context.Context, timeout time.Duration, req 
 			case done:
 				out[i].LowWatermark = low
 			case expired:
-				out[i].Err = ErrTimedOut
+				out[i].Err = core.ErrTimedOut
 			default:
 				waiting = true
 				continue
@@ -96,25 +97,25 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	if err := p.Err(); err != nil {
 		return 0, err
 	}
-	if err := role.Check(NoEpoch, false, true); err != nil {
+	if err := role.Check(core.NoEpoch, false, true); err != nil {
 		return 0, err
 	}
 	if c := p.log().Config().Cleanup; c.Compacts() && !c.Deletes() {
-		return 0, ErrPolicyViolation
+		return 0, core.ErrPolicyViolation
 	}
 	pos := p.Positions()
 	if offset == HighWatermarkOffset {
 		offset = pos.HighWatermark
 	}
 	if offset < 0 || offset > pos.HighWatermark {
-		return 0, &OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart,
-			LogEnd: pos.HighWatermark, LastFetchedEpoch: NoEpoch, LatestEpoch: NoEpoch, HighWatermarkBound: true}
+		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart,
+			LogEnd: pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch, HighWatermarkBound: true}
 	}
 	// Also when the log start is there already: an earlier try may have moved it, and found no room to make that durable.
 	p.roleMu.RLock()
 	if now := p.role.Load(); now.LeadingSince != role.LeadingSince {
 		p.roleMu.RUnlock()
-		return 0, now.notLeader() // other records may be below that offset by now
+		return 0, now.NotLeader() // other records may be below that offset by now
 	}
 	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
 	p.roleMu.RUnlock()
@@ -128,10 +129,10 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 // deletedBelow says whether the log starts of all live replicas have reached target.
 func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error) {
 	if err := p.Err(); err != nil {
-		return NoOffset, true, err
+		return core.NoOffset, true, err
 	}
-	if role := p.role.Load(); role.Kind != RoleLeader {
-		return NoOffset, true, role.notLeader()
+	if role := p.role.Load(); role.Kind != core.RoleLeader {
+		return core.NoOffset, true, role.NotLeader()
 	}
 	logStart := p.Positions().LogStart
 	p.mu.Lock()

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // LogDirDescription is a log directory with the replicas in it.
@@ -17,7 +19,7 @@ type LogDirDescription struct {
 	Total, Usable int64
 	// Room says how near to full the volume is, nil while that is not known or not looked at; Growing lists the topics
 	// that grow fastest there.
-	Room    *log.DirRoom
+	Room    *diskspace.Status
 	Growing []log.TopicGrowth
 	// Cordoned says that the directory takes no new replicas.
 	Cordoned bool
@@ -44,7 +46,7 @@ const growingShown = 5
 // DescribeLogDirs describes every log directory, in the order of the paths, its replicas in order of name.
 func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	var out []LogDirDescription
-	cordoned, rooms := m.o.Dirs.Cordoned(), m.o.Dirs.Room()
+	cordoned, rooms := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
 	for _, path := range m.o.Dirs.Online() {
 		d := LogDirDescription{Path: path, Total: -1, Usable: -1, Cordoned: slices.Contains(cordoned, path)}
 		if m.o.Usage != nil {
@@ -52,7 +54,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 				d.Total, d.Usable = total, usable
 			}
 		}
-		if at := slices.IndexFunc(rooms, func(r log.DirRoom) bool { return r.Path == path }); at >= 0 {
+		if at := slices.IndexFunc(rooms, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
 			d.Room, d.Growing = &rooms[at], m.o.Dirs.Growing(path, growingShown)
 		}
 		out = append(out, d)
@@ -138,7 +140,7 @@ func (m *Manager) Stats() Stats {
 			s.LateTxns++
 		}
 		role := p.Role()
-		if role.Kind != RoleLeader {
+		if role.Kind != core.RoleLeader {
 			continue
 		}
 		s.Leaders++
@@ -160,7 +162,7 @@ func (m *Manager) Stats() Stats {
 // PartitionDescription is how one partition stands on this broker.
 type PartitionDescription struct {
 	Partition int32
-	Positions
+	core.Positions
 	LeaderEpoch int32
 	Leading     bool
 	InSync      int // replicas in sync, 0 unless leading
@@ -177,7 +179,7 @@ func (m *Manager) DescribeTopic(topic string) []PartitionDescription {
 		}
 		role := p.Role()
 		d := PartitionDescription{Partition: p.id, Positions: p.Positions(), LeaderEpoch: role.LeaderEpoch, Bytes: p.log().Size(), Segments: p.log().SegmentCount()}
-		if d.Leading = role.Kind == RoleLeader; d.Leading {
+		if d.Leading = role.Kind == core.RoleLeader; d.Leading {
 			d.InSync = len(role.ISR)
 		}
 		out = append(out, d)

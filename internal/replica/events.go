@@ -10,12 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Events counts each change of a role, of an in-sync set and of a log's positions. The log lines are written where the
 // change is made. The zero value is ready; all methods may be called concurrently.
 type Events struct {
-	roles    [RoleFollower + 1]atomic.Int64
+	roles    [core.RoleFollower + 1]atomic.Int64
 	shrinks  atomic.Int64
 	expands  atomic.Int64
 	timedOut atomic.Int64
@@ -29,7 +30,7 @@ type Events struct {
 // Counts is what has been counted since the start.
 type Counts struct {
 	// RoleChanges counts changes of a partition's leader or leader epoch, by the role this broker has after it.
-	RoleChanges map[RoleKind]int64
+	RoleChanges map[core.RoleKind]int64
 	// ISRShrinks and ISRExpands count the committed changes of in-sync sets that this broker leads.
 	ISRShrinks, ISRExpands int64
 	// ProduceTimeouts counts partitions of Produce requests that were not acknowledged in time.
@@ -48,12 +49,12 @@ type Counts struct {
 
 // Counts is a snapshot.
 func (e *Events) Counts() Counts {
-	c := Counts{RoleChanges: map[RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
+	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
 		EpochsFenced: e.fenced.Load(), EpochsUnknown: e.unknown.Load(), UncleanElections: e.unclean.Load(),
 		CutUncommitted: e.cut[0].Load(), CutCommitted: e.cut[1].Load()}
 	for k := range e.roles {
-		c.RoleChanges[RoleKind(k)] = e.roles[k].Load()
+		c.RoleChanges[core.RoleKind(k)] = e.roles[k].Load()
 	}
 	for k := range e.logs {
 		c.LogEvents[log.EventKind(k)] = e.logs[k].Load()
@@ -68,7 +69,7 @@ func (e *Events) LogEvent(ev log.Event) {
 	}
 }
 
-func (e *Events) roleChanged(k RoleKind) { e.roles[k].Add(1) }
+func (e *Events) roleChanged(k core.RoleKind) { e.roles[k].Add(1) }
 func (e *Events) isrChanged(shrink bool) {
 	if shrink {
 		e.shrinks.Add(1)
@@ -79,14 +80,14 @@ func (e *Events) isrChanged(shrink bool) {
 func (e *Events) produceTimedOut() { e.timedOut.Add(1) }
 
 // offsetsCut counts what a cut from end to offset to takes.
-func (e *Events) offsetsCut(pos Positions, to int64) {
+func (e *Events) offsetsCut(pos core.Positions, to int64) {
 	e.cut[0].Add(max(0, pos.End-max(to, pos.HighWatermark)))
 	e.cut[1].Add(max(0, pos.HighWatermark-to))
 }
 
 // uncleanElection tells and counts that this broker leads without being known to have all that was acknowledged. What was
 // lost shows where the others cut their logs.
-func (s *storm) uncleanElection(is *Role, pos Positions) {
+func (s *storm) uncleanElection(is *core.Role, pos core.Positions) {
 	s.events.unclean.Add(1)
 	ledger.Record(s.logger, ledger.Entry{
 		Topic: is.Topic, Partition: &is.Partition, Reason: ledger.NoReplicaInSync, Actor: "controller",
@@ -115,7 +116,7 @@ type storm struct {
 }
 
 // roleChange tells one change: what the partition was, what it is, and why.
-func (s *storm) roleChange(was, is *Role, end int64, a assignment) {
+func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
 	if was.Kind == is.Kind && was.Leader == is.Leader && was.LeaderEpoch == is.LeaderEpoch {
 		return
 	}
@@ -132,7 +133,7 @@ func (s *storm) roleChange(was, is *Role, end int64, a assignment) {
 		s.told++
 		entry.Quiet = s.told > applyLines
 	}
-	if is.Kind == RoleLeader { // only the leader knows the start offset of the epoch
+	if is.Kind == core.RoleLeader { // only the leader knows the start offset of the epoch
 		ledger.Record(s.logger, entry)
 	} else {
 		ledger.Log(s.logger, entry)
@@ -164,11 +165,11 @@ func (s *storm) done(offset int64) {
 
 // tellEpoch tells and counts that a request was refused for its leader epoch; other errors are not its business.
 func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
-	var fenced *FencedLeaderEpochError
-	var unknown *UnknownLeaderEpochError
+	var fenced *core.FencedLeaderEpochError
+	var unknown *core.UnknownLeaderEpochError
 	var tp topicPartition
 	var requested int32
-	var current LeaderAndEpoch
+	var current core.LeaderAndEpoch
 	msg := "fenced leader epoch"
 	switch {
 	case errors.As(err, &fenced):
@@ -194,14 +195,14 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 }
 
 // tellISR tells and counts one committed change of the in-sync set of a partition that this broker leads.
-func (m *Manager) tellISR(p *Partition, was, is *Role) {
+func (m *Manager) tellISR(p *Partition, was, is *core.Role) {
 	if slices.Equal(was.ISR, is.ISR) {
 		return
 	}
 	p.mu.Lock()
 	tooFew := len(is.ISR) < p.state.EffectiveMinISR()
 	p.mu.Unlock()
-	if was.Kind == RoleLeader {
+	if was.Kind == core.RoleLeader {
 		m.events.isrChanged(len(is.ISR) < len(was.ISR))
 	} else if !tooFew {
 		return // the election has told who is in sync
@@ -226,12 +227,12 @@ func (m *Manager) tellISR(p *Partition, was, is *Role) {
 // names; or where it is about to cut its log. It is for tests that count which of them a run has seen.
 type FollowEvent struct {
 	Partition *Partition
-	Answer    FollowAnswer
-	Step      FollowStep
+	Answer    core.FollowAnswer
+	Step      core.FollowStep
 	Err       error
 	// Leader is where the leader's history ends that differs, and Cut where this one is cut; nil unless it is.
-	Leader OffsetAndEpoch
-	Cut    *Truncation
+	Leader core.OffsetAndEpoch
+	Cut    *core.Truncation
 }
 
 func (m *Manager) tellFollow(e FollowEvent) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // FetchPartition is one partition of a Fetch.
@@ -31,7 +32,7 @@ type FetchRequest struct {
 	// batch always is whole.
 	MinBytes, MaxBytes int
 	MaxWait            time.Duration
-	Isolation          Isolation
+	Isolation          core.Isolation
 	RackID             string // of a consumer, "" unknown
 	Partitions         []FetchPartition
 }
@@ -49,7 +50,7 @@ type FetchedPartition struct {
 	HighWatermark, LastStableOffset, LogStartOffset int64
 	// HasDiverging: DivergingEpoch is where this log and the fetcher's history part; there are no records then.
 	HasDiverging   bool
-	DivergingEpoch OffsetAndEpoch
+	DivergingEpoch core.OffsetAndEpoch
 	// PreferredReadReplica is the broker to ask instead, -1 none.
 	PreferredReadReplica int32
 	// Records are raw batches; Length 0 when there are none. They begin with the batch that holds the fetch offset, and
@@ -168,9 +169,9 @@ func (m *Manager) whenUnheld(res *FetchResult, watches []watch) <-chan time.Time
 func (m *Manager) watchFetch(req *FetchRequest, woken signal) []watch {
 	kind := boundHighWatermark
 	switch {
-	case req.ReplicaID >= 0 || req.ReplicaID == FutureReplicaID:
+	case req.ReplicaID >= 0 || req.ReplicaID == core.FutureReplicaID:
 		kind = boundEnd
-	case req.Isolation == ReadCommitted:
+	case req.Isolation == core.ReadCommitted:
 		kind = boundLastStable
 	}
 	watches := make([]watch, len(req.Partitions))
@@ -205,7 +206,7 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 // unanswered is the answer as it is beside an error.
 func (in *FetchPartition) unanswered() FetchedPartition {
 	return FetchedPartition{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, PreferredReadReplica: -1,
-		HighWatermark: NoOffset, LastStableOffset: NoOffset, LogStartOffset: NoOffset}
+		HighWatermark: core.NoOffset, LastStableOffset: core.NoOffset, LogStartOffset: core.NoOffset}
 }
 
 // readPartition fills out, reading at most left bytes (or one batch, if minOne).
@@ -230,14 +231,14 @@ func (m *Manager) readPartition(req *FetchRequest, in *FetchPartition, out *Fetc
 
 // leaderHolds says whether a follower has to wait for records because its throttled partition has used up its rate. Those
 // in sync never wait.
-func (p *Partition) leaderHolds(role *Role, follower int32, now time.Time) bool {
+func (p *Partition) leaderHolds(role *core.Role, follower int32, now time.Time) bool {
 	return p.leaderThrottled.Load() && !slices.Contains(role.ISR, follower) && p.m.leaderRate.pause(now) > 0
 }
 
 func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPartition, maxBytes int, minOne bool, now time.Time) error {
 	role, v := p.roleAndView()
 	out.view = v
-	q := FetchQuery{
+	q := core.FetchQuery{
 		ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
 		LastFetchedEpoch: in.LastFetchedEpoch, Isolation: req.Isolation, MayReadFollower: req.Version >= followerFetchVersion,
 	}
@@ -260,18 +261,18 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 	if d.Diverging {
 		out.HasDiverging, out.DivergingEpoch = true, d.DivergingEpoch
 	} else {
-		if out.held = !d.AtEnd && q.fromFollower() && p.leaderHolds(role, req.ReplicaID, now); !d.AtEnd && !out.held {
+		if out.held = !d.AtEnd && q.FromFollower() && p.leaderHolds(role, req.ReplicaID, now); !d.AtEnd && !out.held {
 			if out.Records, err = v.Read(in.FetchOffset, d.Bound, maxBytes, minOne); err != nil {
 				return err
 			}
 		}
-		if req.Isolation == ReadCommitted && !q.isReplica() {
+		if req.Isolation == core.ReadCommitted && !q.IsReplica() {
 			if out.AbortedTxns, err = aborted(v, in.FetchOffset, out.Records); err != nil {
 				return err
 			}
 		}
-		if q.fromFollower() {
-			f := FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: in.FetchOffset,
+		if q.FromFollower() {
+			f := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: in.FetchOffset,
 				LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now}
 			if err := p.followerFetched(f, role); err != nil {
 				return err
@@ -286,8 +287,8 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 }
 
 // preferred is the replica that a consumer should ask instead of this leader, if there is one and it knows how to.
-func (p *Partition) preferred(req *FetchRequest, in *FetchPartition, role *Role, pos Positions) (id int32, ok bool) {
-	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != ConsumerID || req.Version < followerFetchVersion || role.Kind != RoleLeader {
+func (p *Partition) preferred(req *FetchRequest, in *FetchPartition, role *core.Role, pos core.Positions) (id int32, ok bool) {
+	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != core.ConsumerID || req.Version < followerFetchVersion || role.Kind != core.RoleLeader {
 		return 0, false
 	}
 	p.mu.Lock()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // TestE019_batches_carry_the_epoch_they_were_appended_in: F1 read from 0 shows epochs a, b, c; a producer's own stamp in
@@ -137,8 +138,8 @@ func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
 	n := fixtureF1(t)
 	res := n.m.Fetch(t.Context(), consume(0, -1, epochC-1))
 	defer res.Release()
-	var fenced *FencedLeaderEpochError
-	if !errors.As(res.Partitions[0].Err, &fenced) || fenced.Current != (LeaderAndEpoch{1, epochC}) {
+	var fenced *core.FencedLeaderEpochError
+	if !errors.As(res.Partitions[0].Err, &fenced) || fenced.Current != (core.LeaderAndEpoch{Leader: 1, Epoch: epochC}) {
 		t.Errorf("older: %v", res.Partitions[0].Err)
 	}
 	if got := n.fetch(consume(0, -1, epochC+1)); got != "75" {
@@ -279,7 +280,7 @@ func TestRecreatedWithinOneDelta(t *testing.T) {
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")}, &metadata.TopicRecord{Name: "t", TopicID: id},
 		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)})
 	p := n.partition("t")
-	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != RoleLeader {
+	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != core.RoleLeader {
 		t.Errorf("%v %+v %+v", p.TopicID(), p.Positions(), p.Role())
 	}
 }
@@ -356,7 +357,7 @@ func TestB096_an_answer_is_bounded_by_the_request(t *testing.T) {
 		}
 	}
 	for _, limit := range []int{1000, 1<<31 - 1} {
-		req := FetchRequest{ReplicaID: ConsumerID, Version: 16, MinBytes: 1, MaxBytes: limit}
+		req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: limit}
 		for i := range int32(partitions) {
 			req.Partitions = append(req.Partitions, FetchPartition{Topic: "t", Partition: i, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 10 << 20})
 		}
@@ -476,7 +477,7 @@ func TestCreatingPartitionsLogsOneLineAndNoLeaderChange(t *testing.T) {
 	if !strings.Contains(n.logs.String(), "partitions created\" partitions=50") {
 		t.Errorf("no summary in:\n%s", n.logs)
 	}
-	if got := n.events.Counts().RoleChanges[RoleLeader]; got != 50 {
+	if got := n.events.Counts().RoleChanges[core.RoleLeader]; got != 50 {
 		t.Errorf("%d counted", got)
 	}
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")})

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // How followers pause after an error that passes by itself: first shortly, since a leader often has only not heard yet
@@ -49,7 +50,7 @@ func newFetchers(m *Manager) *fetchers {
 
 // follow makes a partition be copied from its leader, from where its log ends; whatever copied it before does so no
 // more. It is called when the partition has its role.
-func (f *fetchers) follow(p *Partition, role *Role) {
+func (f *fetchers) follow(p *Partition, role *core.Role) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.followLocked(p, role)
@@ -73,7 +74,7 @@ func (f *fetchers) resize(perLeader int) {
 	}
 }
 
-func (f *fetchers) followLocked(p *Partition, role *Role) {
+func (f *fetchers) followLocked(p *Partition, role *core.Role) {
 	if !mutantTwoFetchers {
 		f.forgetLocked(p)
 	}
@@ -364,7 +365,7 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		asked
 		q    *FollowQuery
 		a    *Followed
-		step FollowStep
+		step core.FollowStep
 		err  error
 	}
 	take := func(t *taking) { t.step, t.err = t.p.takeFollowed(*t.q, t.a) }
@@ -391,12 +392,12 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		if t.p.followerThrottled.Load() {
 			throttled += len(t.a.Records)
 		}
-		if t.step == FollowRange {
+		if t.step == core.FollowRange {
 			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
 		}
 		f.m.tellFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
 		f.settle(t.asked, t.step, t.err)
-		if t.step == FollowAppend {
+		if t.step == core.FollowAppend {
 			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
 		}
 	}
@@ -444,21 +445,21 @@ func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
 // flushesFollowed says whether this is a follower with records that wait for their flush.
 func (p *Partition) flushesFollowed() bool {
 	pos := p.Positions()
-	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == RoleFollower
+	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == core.RoleFollower
 }
 
 // settle notes how a partition is doing after an answer.
-func (f *fetcher) settle(a asked, step FollowStep, err error) {
+func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := a.s
 	switch step {
-	case FollowBackoff, FollowTiered:
+	case core.FollowBackoff, core.FollowTiered:
 		s.pause = backoff.Next(s.pause, firstBackoff, f.m.o.FetchBackoff)
 		s.until = f.m.now().Add(s.pause)
-	case FollowStop:
+	case core.FollowStop:
 		s.stopped = true
-	case FollowFail:
+	case core.FollowFail:
 		s.stopped, s.failed = true, true
 	default:
 		s.pause, s.until, s.trouble = 0, time.Time{}, ""
@@ -475,9 +476,9 @@ func (f *fetcher) settle(a asked, step FollowStep, err error) {
 	role, pos := a.p.Role(), a.p.Positions()
 	line := []any{"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset", pos.End, "cause", reason}
 	switch {
-	case step == FollowFail:
+	case step == core.FollowFail:
 		f.m.o.Logger.Error("following failed: not tried again before the leader epoch rises", line...)
-	case step == FollowStop:
+	case step == core.FollowStop:
 		f.m.o.Logger.Info("following stopped until metadata brings the new leader epoch", line...)
 	default:
 		f.m.o.Logger.Debug("follower backs off", line...)
@@ -485,12 +486,12 @@ func (f *fetcher) settle(a asked, step FollowStep, err error) {
 }
 
 // outOfRange asks the leader for its range, and does what that means.
-func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (FollowStep, error) {
+func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (core.FollowStep, error) {
 	latest, earliest, err := askRange(ctx, leader, q)
 	if err != nil {
-		step := Follow(q.FollowPosition, q.FollowPosition, FollowAnswer{Err: err})
-		if step == FollowRange || step == FollowAppend {
-			step = FollowBackoff
+		step := core.Follow(q.FollowPosition, q.FollowPosition, core.FollowAnswer{Err: err})
+		if step == core.FollowRange || step == core.FollowAppend {
+			step = core.FollowBackoff
 		}
 		return step, err
 	}
@@ -499,11 +500,11 @@ func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, 
 
 // askRange asks where a leader's log ends and, if that is not below the position, where it begins; -1 is unknown.
 func askRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earliest int64, err error) {
-	last, err := leader.Offset(ctx, q, LatestTimestamp)
+	last, err := leader.Offset(ctx, q, core.LatestTimestamp)
 	if err != nil || last.Offset < q.FetchOffset {
-		return last.Offset, NoOffset, err
+		return last.Offset, core.NoOffset, err
 	}
-	first, err := leader.Offset(ctx, q, EarliestTimestamp)
+	first, err := leader.Offset(ctx, q, core.EarliestTimestamp)
 	return last.Offset, first.Offset, err
 }
 
@@ -514,11 +515,11 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if role.Kind != RoleFollower || role.Leader != leader {
+	if role.Kind != core.RoleFollower || role.Leader != leader {
 		return q, false
 	}
 	q = FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id, LogStart: v.LogStartOffset}
-	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, role.LeaderEpoch, NoEpoch
+	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, role.LeaderEpoch, core.NoEpoch
 	if latest, known := v.Epochs.Latest(); known {
 		q.LastFetchedEpoch = latest.Epoch
 	}
@@ -526,18 +527,18 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 }
 
 // takeFollowed does what a leader's answer to q says, unless the partition has moved on since.
-func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step FollowStep, err error) {
+func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
 	now, ok := p.followQuery(p.Role().Leader)
 	if !ok {
-		return FollowIgnore, nil
+		return core.FollowIgnore, nil
 	}
 	if mutantTwoFetchers {
 		now.FollowPosition = q.FollowPosition
 	}
-	switch step = Follow(q.FollowPosition, now.FollowPosition, a.FollowAnswer); step {
-	case FollowAppend:
+	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowAnswer); step {
+	case core.FollowAppend:
 		return p.appendFollowed(q, a)
-	case FollowTruncate:
+	case core.FollowTruncate:
 		return p.truncateFollowed(q, a.DivergingEpoch)
 	default:
 		return step, a.Err
@@ -546,12 +547,12 @@ func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step FollowStep, e
 
 // asFollower runs f while the partition cannot change its role, if it still follows as q says. cut: f may move the end
 // back, which is news to everybody who waits.
-func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (FollowStep, error) {
+func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.FollowStep, error) {
 	p.roleMu.RLock()
 	role := p.role.Load()
-	if p.Err() != nil || role.Kind != RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
+	if p.Err() != nil || role.Kind != core.RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
 		p.roleMu.RUnlock()
-		return FollowIgnore, nil
+		return core.FollowIgnore, nil
 	}
 	err := f()
 	p.roleMu.RUnlock()
@@ -561,17 +562,17 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (FollowS
 		p.moved()
 	}
 	if err == nil {
-		return FollowAppend, nil
+		return core.FollowAppend, nil
 	}
 	err = p.failedIO(err)
 	var corrupt *record.CorruptError
 	if errors.As(err, &corrupt) {
-		return FollowBackoff, err // on the way here, or at the leader: never appended, perhaps sound the next time
+		return core.FollowBackoff, err // on the way here, or at the leader: never appended, perhaps sound the next time
 	}
 	if log.IsFull(err) {
-		return FollowBackoff, err // it was taken back, and there may be room the next time
+		return core.FollowBackoff, err // it was taken back, and there may be room the next time
 	}
-	return FollowFail, err
+	return core.FollowFail, err
 }
 
 // storeFollowed appends records that the leader sent. What does not continue the log is never appended: one log's
@@ -646,7 +647,7 @@ func (p *Partition) describeLog() string {
 }
 
 // appendFollowed appends what the leader sent, then takes over its high watermark, then its log start.
-func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (FollowStep, error) {
+func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
 	ahead := false
 	step, err := p.asFollower(q, false, func() error {
 		if len(a.Records) > 0 {
@@ -656,15 +657,15 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (FollowStep, erro
 			ahead = p.Positions().End == q.FetchOffset
 		}
 		if a.HighWatermark >= 0 {
-			p.log().SetHighWatermark(FollowerHighWatermark(a.HighWatermark, p.Positions()))
+			p.log().SetHighWatermark(core.FollowerHighWatermark(a.HighWatermark, p.Positions()))
 		}
-		if start, ok := FollowerLogStart(a.LogStart, p.Positions()); ok {
+		if start, ok := core.FollowerLogStart(a.LogStart, p.Positions()); ok {
 			return p.log().AdvanceLogStart(start, "the leader's log start")
 		}
 		return nil
 	})
-	if ahead && err == nil && step == FollowAppend {
-		return FollowBackoff, errAhead // the leader is not to be asked without a pause until metadata comes
+	if ahead && err == nil && step == core.FollowAppend {
+		return core.FollowBackoff, errAhead // the leader is not to be asked without a pause until metadata comes
 	}
 	return step, err
 }
@@ -673,13 +674,13 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (FollowStep, erro
 var errAhead = errors.New("the leader sends records of a leader epoch that is not known here yet")
 
 // truncateFollowed cuts the log where it leaves the leader's history.
-func (p *Partition) truncateFollowed(q FollowQuery, diverging OffsetAndEpoch) (FollowStep, error) {
+func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoch) (core.FollowStep, error) {
 	return p.asFollower(q, true, func() error {
 		v := p.log().View()
 		pos, epochs := positionsOf(v), v.Epochs
 		v.Release()
-		cut := TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
-		p.m.tellFollow(FollowEvent{Partition: p, Answer: FollowAnswer{Diverging: true}, Step: FollowTruncate, Leader: diverging, Cut: &cut})
+		cut := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
+		p.m.tellFollow(FollowEvent{Partition: p, Answer: core.FollowAnswer{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Cut: &cut})
 		p.tellCut(q, pos, cut.To, diverging)
 		return p.log().TruncateTo(cut.To, "the leader's history differs")
 	})
@@ -687,7 +688,7 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging OffsetAndEpoch) (F
 
 // tellCut says what a truncation takes, before it does. One below the high watermark takes records that were
 // acknowledged: it follows an unclean election, or the loss of a disk.
-func (p *Partition) tellCut(q FollowQuery, pos Positions, to int64, leader OffsetAndEpoch) {
+func (p *Partition) tellCut(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
 	if to >= pos.End {
 		return
 	}
@@ -703,29 +704,29 @@ func (p *Partition) tellCut(q FollowQuery, pos Positions, to int64, leader Offse
 }
 
 // takeRange goes on after the leader said that the position is outside of its log.
-func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (FollowStep, error) {
+func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
 	var wait error
 	step, err := p.asFollower(q, true, func() error {
 		pos := p.Positions()
-		switch step, to := OutOfRange(pos.End, latest, earliest); step {
-		case RangeTruncate:
+		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
+		case core.RangeTruncate:
 			p.m.events.offsetsCut(pos, to)
 			p.m.o.Logger.Warn("the leader's log ends before this one: truncating", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.log().TruncateTo(to, "the leader's log ends earlier")
-		case RangeStartOver:
+		case core.RangeStartOver:
 			p.m.o.Logger.Info("the leader's log begins after this one ends: starting over", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
-		case RangeUnknown:
+		case core.RangeUnknown:
 			wait = errRangeUnknown
-		case RangeGoOn:
+		case core.RangeGoOn:
 			wait = errInRange
 		}
 		return nil
 	})
-	if wait != nil && err == nil && step == FollowAppend {
-		return FollowBackoff, wait
+	if wait != nil && err == nil && step == core.FollowAppend {
+		return core.FollowBackoff, wait
 	}
 	return step, err
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // nextDoor is a leader in this process, as broker 2 sees it. It keeps what was asked.
@@ -73,7 +74,7 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -92,24 +93,24 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	return out, ctx.Err()
 }
 
-func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (OffsetAndEpoch, error) {
+func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	if err := l.refuse(); err != nil {
-		return OffsetAndEpoch{NoOffset, NoEpoch}, err
+		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
 	}
 	l.mu.Lock()
 	l.asked = append(l.asked, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
 	clueless := l.clueless
 	l.mu.Unlock()
 	if clueless {
-		return OffsetAndEpoch{NoOffset, NoEpoch}, nil
+		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 	}
 	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9, Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
 		CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
-	return OffsetAndEpoch{res[0].Offset, res[0].Epoch}, res[0].Err
+	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
 }
 
-func (l *nextDoor) EndOffset(context.Context, FollowQuery, int32) (OffsetAndEpoch, error) {
-	return OffsetAndEpoch{NoOffset, NoEpoch}, nil
+func (l *nextDoor) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
+	return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 }
 
 func (l *nextDoor) exchange() string {
@@ -310,11 +311,11 @@ func TestFollowerComesBack(t *testing.T) {
 			t.Fatalf("asked for: %+v", shrink.change)
 		}
 		p.l.setISR("t", 1)
-		shrink.done(AlterSuperseded, LeaderAndISR{})
+		shrink.done(core.AlterSuperseded, core.LeaderAndISR{})
 		p.line.setDown(nil)
 		settle(3 * time.Second)
 		expand := <-p.l.altered
-		if expand.change.Joining != 2 || len(expand.change.NewISR) != 2 || expand.change.NewISR[1] != (ISRMember{ID: 2, BrokerEpoch: 20}) {
+		if expand.change.Joining != 2 || len(expand.change.NewISR) != 2 || expand.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
 			t.Fatalf("asked for: %+v", expand.change)
 		}
 		p.same(t)
@@ -433,7 +434,7 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		p.line.spoil = func(_ FollowQuery, a *Followed) {
 			if refused < 10_000 { // without a pause it would have no end
 				refused++
-				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: FollowAnswer{Err: ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
+				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: core.FollowAnswer{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
 			}
 		}
 		p.line.mu.Unlock()
@@ -490,12 +491,14 @@ func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
 		}
 		answer := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
 		p.f.elect("t", 1)
-		for what, do := range map[string]func() (FollowStep, error){
-			"append":   func() (FollowStep, error) { return follower.appendFollowed(q, &answer) },
-			"truncate": func() (FollowStep, error) { return follower.truncateFollowed(q, OffsetAndEpoch{Offset: 0, Epoch: 0}) },
-			"range":    func() (FollowStep, error) { return follower.takeRange(q, 100, 50) },
+		for what, do := range map[string]func() (core.FollowStep, error){
+			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &answer) },
+			"truncate": func() (core.FollowStep, error) {
+				return follower.truncateFollowed(q, core.OffsetAndEpoch{Offset: 0, Epoch: 0})
+			},
+			"range": func() (core.FollowStep, error) { return follower.takeRange(q, 100, 50) },
 		} {
-			if step, err := do(); step != FollowIgnore || err != nil || follower.Positions().End != 0 {
+			if step, err := do(); step != core.FollowIgnore || err != nil || follower.Positions().End != 0 {
 				t.Errorf("%s: step %v, %v, positions %+v", what, step, err, follower.Positions())
 			}
 		}

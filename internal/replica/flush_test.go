@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -124,7 +125,7 @@ func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 	}
 	late := n.request(-1, 0, 0)
 	<-late.Done()
-	if r := late.Results()[0]; !errors.Is(r.Err, ErrTimedOut) {
+	if r := late.Results()[0]; !errors.Is(r.Err, core.ErrTimedOut) {
 		t.Errorf("no follower has it: %+v", r)
 	}
 }

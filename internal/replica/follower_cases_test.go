@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -395,7 +396,7 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 			t.Fatal(r.Err)
 		}
 		settle(40 * time.Second)
-		(<-p.l.altered).done(AlterSuperseded, LeaderAndISR{})
+		(<-p.l.altered).done(core.AlterSuperseded, core.LeaderAndISR{})
 		p.l.setISR("t", 1)
 		p.l.replay(&metadata.RegisterBrokerRecord{BrokerID: 2, BrokerEpoch: 55})
 		if hw := p.l.partition("t").Positions().HighWatermark; hw != 50 {
@@ -421,7 +422,7 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 		young.Partitions[0].FetchOffset = 50
 		p.l.fetch(young)
 		a := <-p.l.altered
-		if a.change.Joining != 2 || !slices.Contains(a.change.NewISR, ISRMember{ID: 2, BrokerEpoch: 55}) {
+		if a.change.Joining != 2 || !slices.Contains(a.change.NewISR, core.ISRMember{ID: 2, BrokerEpoch: 55}) {
 			t.Errorf("proposed: %+v", a.change)
 		}
 	})
@@ -474,7 +475,7 @@ func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
 	crafted(t, []reign{{0, 0}}, 20, []reign{{0, 0}}, 20, func(p *pair) {
 		p.line.mu.Lock()
 		p.line.clueless = true
-		p.line.spoil = func(_ FollowQuery, a *Followed) { a.Err = &OffsetOutOfRangeError{} }
+		p.line.spoil = func(_ FollowQuery, a *Followed) { a.Err = &core.OffsetOutOfRangeError{} }
 		p.line.mu.Unlock()
 		settle(20 * time.Second)
 		asked := strings.Count(p.line.exchange(), "latest")

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -40,8 +41,8 @@ type node struct {
 
 // altered is an AlterPartition the manager asked for.
 type altered struct {
-	change AlterPartition
-	done   func(AlterOutcome, LeaderAndISR)
+	change core.AlterPartition
+	done   func(core.AlterOutcome, core.LeaderAndISR)
 }
 
 // bytesLogger collects log lines.
@@ -98,7 +99,7 @@ func (n *node) start(with ...func(*Options)) {
 			}
 			return TopicConfig{MinISR: 1}
 		},
-		AlterPartition: func(_ metadata.UUID, c AlterPartition, done func(AlterOutcome, LeaderAndISR)) {
+		AlterPartition: func(_ metadata.UUID, c core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.altered <- altered{c, done}
 		},
 	}
@@ -248,7 +249,7 @@ func (n *node) partition(topic string) *Partition {
 
 // consume is a raw consumer's request for partition 0 of topic t.
 func consume(offset int64, last, current int32) FetchRequest {
-	return FetchRequest{ReplicaID: ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+	return FetchRequest{ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
 		Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: current, FetchOffset: offset, LastFetchedEpoch: last,
 			LogStartOffset: -1, MaxBytes: 1 << 20}}}
 }
@@ -298,4 +299,26 @@ func (n *node) openDirs(o *Options) {
 		n.t.Fatal(err)
 	}
 	o.Dirs = dirs
+}
+
+// kind returns the protocol error code of err as text, or its message if it has none.
+func kind(err error) string {
+	for _, k := range []struct {
+		err  error
+		name string
+	}{
+		{core.ErrOffsetOutOfRange, "1"}, {core.ErrUnknownTopicOrPartition, "3"}, {core.ErrNotLeaderOrFollower, "6"}, {core.ErrTimedOut, "7"},
+		{core.ErrNotEnoughReplicas, "19"}, {core.ErrNotEnoughReplicasAfterAppend, "20"}, {core.ErrInvalidRequiredAcks, "21"},
+		{core.ErrUnsupportedTimestamp, "35"}, {core.ErrDuplicatePartition, "42"}, {core.ErrPolicyViolation, "44"}, {core.ErrFencedLeaderEpoch, "74"},
+		{core.ErrUnknownLeaderEpoch, "75"}, {core.ErrOffsetNotAvailable, "78"}, {core.ErrUnknownTopicID, "100"}, {core.ErrInconsistentTopicID, "103"},
+		{core.ErrOffsetMovedToTieredStorage, "109"},
+	} {
+		if errors.Is(err, k.err) {
+			return k.name
+		}
+	}
+	if err == nil {
+		return "0"
+	}
+	return err.Error()
 }

@@ -2,9 +2,9 @@ package replica
 
 import (
 	"context"
-	"errors"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Leader is what partitions are copied from: another broker that leads them, or, for the copy of a partition that moves to
@@ -17,10 +17,10 @@ type Leader interface {
 	Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error)
 	// Offset asks for a position in one partition, with its epoch, by LatestTimestamp, EarliestTimestamp,
 	// EarliestLocalTimestamp or EarliestPendingUploadTimestamp. What is not known is -1, also the epoch of a known offset.
-	Offset(ctx context.Context, q FollowQuery, timestamp int64) (OffsetAndEpoch, error)
+	Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error)
 	// EndOffset asks where an epoch ends: the greatest known one that is not above it, and the end of that. Both are -1 when
 	// it is not known.
-	EndOffset(ctx context.Context, q FollowQuery, epoch int32) (OffsetAndEpoch, error)
+	EndOffset(ctx context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error)
 	// Close lets go of the leader.
 	Close()
 }
@@ -30,7 +30,7 @@ type FollowQuery struct {
 	Topic     string
 	TopicID   metadata.UUID
 	Partition int32
-	FollowPosition
+	core.FollowPosition
 	LogStart int64 // of the follower's log
 }
 
@@ -38,12 +38,9 @@ type FollowQuery struct {
 type Followed struct {
 	TopicID   metadata.UUID
 	Partition int32
-	FollowAnswer
-	DivergingEpoch OffsetAndEpoch // with Diverging
-	HighWatermark  int64          // the leader's, -1 unknown
-	LogStart       int64          // the leader's, -1 unknown
-	Records        []byte         // raw batches, the last may be cut
+	core.FollowAnswer
+	DivergingEpoch core.OffsetAndEpoch // with Diverging
+	HighWatermark  int64               // the leader's, -1 unknown
+	LogStart       int64               // the leader's, -1 unknown
+	Records        []byte              // raw batches, the last may be cut
 }
-
-// ErrLeaderFailed is matched by an error of a leader that says nothing about the follower's log: ask again later.
-var ErrLeaderFailed = errors.New("the leader failed")

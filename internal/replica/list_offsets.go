@@ -2,6 +2,7 @@ package replica
 
 import (
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // ListOffsetsPartition asks for one offset.
@@ -15,7 +16,7 @@ type ListOffsetsPartition struct {
 // ListOffsetsRequest asks for offsets by time, or for special ones.
 type ListOffsetsRequest struct {
 	ReplicaID  int32
-	Isolation  Isolation
+	Isolation  core.Isolation
 	Version    int16
 	Partitions []ListOffsetsPartition
 }
@@ -24,7 +25,7 @@ type ListOffsetsRequest struct {
 type ListedOffset struct {
 	Topic     string
 	Partition int32
-	TimestampAndOffset
+	core.TimestampAndOffset
 	Err error
 }
 
@@ -43,16 +44,16 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 	out := make([]ListedOffset, len(req.Partitions))
 	for i := range req.Partitions {
 		in := &req.Partitions[i]
-		out[i] = ListedOffset{Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: noTimestampAndOffset}
+		out[i] = ListedOffset{Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: core.NoTimestampAndOffset}
 		switch {
 		case named[topicPartition{in.Topic, in.Partition}] > 1:
-			out[i].Err = ErrDuplicatePartition
-		case !SupportedTimestamp(in.Timestamp, req.Version):
-			out[i].Err = ErrUnsupportedTimestamp
+			out[i].Err = core.ErrDuplicatePartition
+		case !core.SupportedTimestamp(in.Timestamp, req.Version):
+			out[i].Err = core.ErrUnsupportedTimestamp
 		default:
 			p, err := m.Partition(in.Topic, in.Partition)
 			if err == nil {
-				q := OffsetQuery{Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, Isolation: req.Isolation}
+				q := core.OffsetQuery{Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, Isolation: req.Isolation}
 				out[i].TimestampAndOffset, err = p.ListOffset(q)
 				m.tellEpoch("ListOffsets", req.ReplicaID, err)
 			}
@@ -63,23 +64,23 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 }
 
 // ListOffset answers one question about offsets.
-func (p *Partition) ListOffset(q OffsetQuery) (TimestampAndOffset, error) {
+func (p *Partition) ListOffset(q core.OffsetQuery) (core.TimestampAndOffset, error) {
 	if err := p.Err(); err != nil {
-		return noTimestampAndOffset, err
+		return core.NoTimestampAndOffset, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
 	// The lookups see all that is local; what of it may be shown is decided after.
-	found := func(f log.Found, ok bool, err error) (TimestampAndOffset, bool, error) {
-		return TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
+	found := func(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
+		return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
 	}
-	t, err := role.ListOffset(q, OffsetSource{
-		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: NoOffset,
-		ForTime:         func(ts int64) (TimestampAndOffset, bool, error) { return found(v.OffsetForTime(ts, v.EndOffset)) },
-		ForMaxTimestamp: func() (TimestampAndOffset, bool, error) { return found(v.MaxTimestamp(v.EndOffset)) },
+	t, err := role.ListOffset(q, core.OffsetSource{
+		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: core.NoOffset,
+		ForTime:         func(ts int64) (core.TimestampAndOffset, bool, error) { return found(v.OffsetForTime(ts, v.EndOffset)) },
+		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) { return found(v.MaxTimestamp(v.EndOffset)) },
 	})
 	if err != nil {
-		return noTimestampAndOffset, p.failedIO(err)
+		return core.NoTimestampAndOffset, p.failedIO(err)
 	}
 	return t, nil
 }
@@ -97,7 +98,7 @@ type EpochQuery struct {
 type EpochEnd struct {
 	Topic     string
 	Partition int32
-	OffsetAndEpoch
+	core.OffsetAndEpoch
 	Err error
 }
 
@@ -106,11 +107,11 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 	out := make([]EpochEnd, len(queries))
 	for i := range queries {
 		q := &queries[i]
-		out[i] = EpochEnd{Topic: q.Topic, Partition: q.Partition, OffsetAndEpoch: OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}}
+		out[i] = EpochEnd{Topic: q.Topic, Partition: q.Partition, OffsetAndEpoch: core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}}
 		p, err := m.Partition(q.Topic, q.Partition)
 		if err == nil {
 			out[i].OffsetAndEpoch, err = p.OffsetForLeaderEpoch(q.CurrentLeaderEpoch, q.LeaderEpoch)
-			m.tellEpoch("OffsetForLeaderEpoch", ConsumerID, err)
+			m.tellEpoch("OffsetForLeaderEpoch", core.ConsumerID, err)
 		}
 		out[i].Err = err
 	}
@@ -118,9 +119,9 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 }
 
 // OffsetForLeaderEpoch says where epoch asked ends in this leader's log; current is the epoch the asker believes in.
-func (p *Partition) OffsetForLeaderEpoch(current, asked int32) (OffsetAndEpoch, error) {
+func (p *Partition) OffsetForLeaderEpoch(current, asked int32) (core.OffsetAndEpoch, error) {
 	if err := p.Err(); err != nil {
-		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err
+		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // localWait is how long a fetch of the copy of a partition waits for more.
@@ -22,7 +24,7 @@ func (l localLeader) Close() {}
 // Fetch is Leader's.
 func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
 	most := l.m.moveRate.most(localMaxBytes)
-	req := FetchRequest{ReplicaID: FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
+	req := FetchRequest{ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
 	for _, q := range asked {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: most})
@@ -35,7 +37,7 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -53,28 +55,28 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 const localMaxBytes = 1 << 20
 
 // Offset is Leader's.
-func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (OffsetAndEpoch, error) {
-	unknown := OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}
+func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
 	if err != nil {
 		return unknown, err
 	}
-	t, err := p.ListOffset(OffsetQuery{Timestamp: timestamp, ReplicaID: FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch})
-	return OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
+	t, err := p.ListOffset(core.OffsetQuery{Timestamp: timestamp, ReplicaID: core.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch})
+	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
 }
 
 // EndOffset is Leader's.
-func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (OffsetAndEpoch, error) {
-	unknown := OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}
+func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
 	if err != nil {
 		return unknown, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if err := role.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, false); err != nil || epoch < 0 {
+	if err := role.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != core.NoEpoch, false); err != nil || epoch < 0 {
 		return unknown, err
 	}
 	found, end := v.Epochs.EndOffsetFor(epoch, v.EndOffset)
-	return OffsetAndEpoch{Offset: end, Epoch: found}, nil
+	return core.OffsetAndEpoch{Offset: end, Epoch: found}, nil
 }

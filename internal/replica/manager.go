@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // TopicConfig is what a partition needs of its topic's effective configuration.
@@ -80,7 +81,7 @@ type Options struct {
 
 	// AlterPartition asks the controller for an ISR change and calls done, from any goroutine, with its answer. It must
 	// not block. nil: the ISR is never changed from here, as on a node that is alone.
-	AlterPartition func(topic metadata.UUID, change AlterPartition, done func(outcome AlterOutcome, returned LeaderAndISR))
+	AlterPartition func(topic metadata.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR))
 	// The two below are called from any goroutine, perhaps from within Apply, and must not block, nor call Apply or Close.
 
 	// DirectoryAssigned hears that a replica is in another directory than the metadata says: where it was put when it was
@@ -143,7 +144,7 @@ func (o Options) complete() Options {
 	set(&o.ProducerExpiryInterval, 10*time.Minute)
 	set(&o.InitialDelay, 30*time.Second)
 	set(&o.TxnMaxTimeout, 15*time.Minute)
-	set(&o.FetchBackoff, FetchBackoff)
+	set(&o.FetchBackoff, core.FetchBackoff)
 	o.FetchBackoff = max(o.FetchBackoff, firstBackoff)
 	if o.MoveThreads <= 0 {
 		o.MoveThreads = max(1, len(o.Dirs.Online())+len(o.Dirs.Offline()))
@@ -211,23 +212,23 @@ func (m *Manager) CleanerStats() (s log.CleanerStats, ok bool) {
 func (m *Manager) now() time.Time { return m.o.Now() }
 
 // broker looks a broker up in the image last applied.
-func (m *Manager) broker(id int32) (BrokerStatus, bool) {
+func (m *Manager) broker(id int32) (core.BrokerStatus, bool) {
 	b, ok := m.image.Load().Broker(id)
 	if !ok {
-		return BrokerStatus{}, false
+		return core.BrokerStatus{}, false
 	}
 	rack := ""
 	if b.Rack != nil {
 		rack = *b.Rack
 	}
-	return BrokerStatus{Epoch: b.Epoch, Fenced: b.Fenced, ShuttingDown: b.InControlledShutdown, Rack: rack}, true
+	return core.BrokerStatus{Epoch: b.Epoch, Fenced: b.Fenced, ShuttingDown: b.InControlledShutdown, Rack: rack}, true
 }
 
 // Partition finds a partition hosted here. Errors: *log.StorageError or *log.CorruptError when its log cannot be used,
 // *NotLeaderOrFollowerError when the cluster knows it but it is not here, ErrUnknownTopicOrPartition otherwise.
 func (m *Manager) Partition(topic string, partition int32) (*Partition, error) {
 	if topic == "" {
-		return nil, ErrUnknownTopicOrPartition // and not the topic without an id
+		return nil, core.ErrUnknownTopicOrPartition // and not the topic without an id
 	}
 	return m.find(topic, metadata.UUID{}, partition)
 }
@@ -263,15 +264,15 @@ func (m *Manager) notHosted(topic string, id metadata.UUID, partition int32) err
 	t, ok := img.Topic(topic)
 	if topic == "" {
 		if t, ok = img.TopicByID(id); !ok {
-			return ErrUnknownTopicID
+			return core.ErrUnknownTopicID
 		}
 	}
 	if !ok {
-		return ErrUnknownTopicOrPartition
+		return core.ErrUnknownTopicOrPartition
 	}
 	p, ok := t.Partition(partition)
 	if !ok {
-		return ErrUnknownTopicOrPartition
+		return core.ErrUnknownTopicOrPartition
 	}
 	m.mu.RLock()
 	why := m.unopened[topicPartition{t.Name, partition}]
@@ -279,7 +280,7 @@ func (m *Manager) notHosted(topic string, id metadata.UUID, partition int32) err
 	if why != nil {
 		return why
 	}
-	return &NotLeaderOrFollowerError{Topic: t.Name, Partition: partition, Current: LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch}}
+	return &core.NotLeaderOrFollowerError{Topic: t.Name, Partition: partition, Current: core.LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch}}
 }
 
 // partitions is a copy of the list of all that are hosted.
@@ -320,7 +321,7 @@ func (m *Manager) Close(ctx context.Context, brokerEpoch int64) error {
 		m.stopCleaner()
 		m.stopped.Wait()
 		for _, p := range m.partitions() {
-			p.stop(ErrClosed)
+			p.stop(core.ErrClosed)
 		}
 		m.closeErr = errors.Join(m.o.Dirs.CheckpointHighWatermarks(), m.o.Dirs.Close(ctx, brokerEpoch))
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Errors of MoveReplica, beside those of the log directories and of Partition.
@@ -76,7 +77,7 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	}
 	p, err := m.Partition(topic, partition)
 	switch {
-	case errors.Is(err, ErrNotLeaderOrFollower):
+	case errors.Is(err, core.ErrNotLeaderOrFollower):
 		m.moves.mu.Lock()
 		m.moves.wishes[tp] = path
 		m.moves.mu.Unlock()
@@ -229,7 +230,7 @@ func (mv *move) run(ctx context.Context) error {
 		case mv.p.directory() == mv.dest:
 			return nil
 		case ctx.Err() != nil:
-		case step == FollowFail:
+		case step == core.FollowFail:
 			mv.tell("copy failed", err)
 			return err
 		case err != nil:
@@ -266,11 +267,11 @@ func (mv *move) tell(what string, err error) {
 }
 
 // query is what the copy asks now.
-func (mv *move) query(copied *log.Log) (q FollowQuery, pos Positions, epochs epoch.Cache) {
+func (mv *move) query(copied *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
 	v := copied.View()
 	defer v.Release()
 	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
-	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, NoEpoch
+	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, core.NoEpoch
 	if latest, known := v.Epochs.Latest(); known && !mutantSwapUnchecked {
 		q.LastFetchedEpoch = latest.Epoch
 	}
@@ -278,13 +279,13 @@ func (mv *move) query(copied *log.Log) (q FollowQuery, pos Positions, epochs epo
 }
 
 // round copies what there is, or waits a while for more, as a follower does, and looks whether the move can end.
-func (mv *move) round(ctx context.Context, copied *log.Log) (FollowStep, error) {
+func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, error) {
 	// Moves take turns round by round: DeleteRecords waits for every copy, also the last in a long line.
 	select {
 	case mv.m.moves.slots <- struct{}{}:
 		defer func() { <-mv.m.moves.slots }()
 	case <-ctx.Done():
-		return FollowIgnore, nil
+		return core.FollowIgnore, nil
 	}
 	q, pos, epochs := mv.query(copied)
 	if pos.End == mv.p.Positions().End && mv.accepted() {
@@ -293,43 +294,43 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (FollowStep, error) 
 			return mv.failure(err)
 		}
 		if promoted {
-			return FollowIgnore, nil
+			return core.FollowIgnore, nil
 		}
 	}
 	answers, err := mv.source.Fetch(ctx, []FollowQuery{q})
 	if err != nil || len(answers) != 1 {
-		return FollowBackoff, err
+		return core.FollowBackoff, err
 	}
 	a := &answers[0]
-	switch step := Follow(q.FollowPosition, q.FollowPosition, a.FollowAnswer); step {
-	case FollowAppend:
+	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowAnswer); step {
+	case core.FollowAppend:
 		return mv.take(copied, q, a)
-	case FollowTruncate:
-		cut := TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
+	case core.FollowTruncate:
+		cut := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
 		return mv.failure(copied.TruncateTo(cut.To, "the log that is copied was cut"))
-	case FollowRange:
+	case core.FollowRange:
 		latest, earliest, err := askRange(ctx, mv.source, q)
 		if err != nil {
-			return FollowBackoff, err
+			return core.FollowBackoff, err
 		}
-		switch step, to := OutOfRange(pos.End, latest, earliest); step {
-		case RangeTruncate:
+		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
+		case core.RangeTruncate:
 			return mv.failure(copied.TruncateTo(to, "the log that is copied ends earlier"))
-		case RangeStartOver:
+		case core.RangeStartOver:
 			return mv.failure(copied.TruncateFullyAndStartAt(to, "the log that is copied begins later"))
-		case RangeUnknown:
-			return FollowBackoff, errRangeUnknown
+		case core.RangeUnknown:
+			return core.FollowBackoff, errRangeUnknown
 		}
-		return FollowBackoff, errInRange
-	case FollowIgnore:
+		return core.FollowBackoff, errInRange
+	case core.FollowIgnore:
 		return step, nil
 	default:
-		return FollowBackoff, a.Err // until the role that it asks by is known, or for good with the partition
+		return core.FollowBackoff, a.Err // until the role that it asks by is known, or for good with the partition
 	}
 }
 
 // take appends what came, then takes over high watermark and log start.
-func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (FollowStep, error) {
+func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
 	defer mv.p.wait.all() // DeleteRecords waits for the copy too
 	if len(a.Records) > 0 {
 		mv.m.moveRate.took(len(a.Records), mv.m.now())
@@ -345,13 +346,13 @@ func (mv *move) bounds(copied *log.Log, hw, start int64) error {
 	v := copied.View()
 	pos := positionsOf(v)
 	v.Release()
-	copied.SetHighWatermark(FollowerHighWatermark(hw, pos))
-	if pos.HighWatermark = FollowerHighWatermark(hw, pos); start > pos.LogStart {
+	copied.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
+	if pos.HighWatermark = core.FollowerHighWatermark(hw, pos); start > pos.LogStart {
 		if start > pos.End {
 			// Everything that was copied so far is gone there.
 			return copied.TruncateFullyAndStartAt(start, "the log that is copied begins later")
 		}
-		if next, ok := FollowerLogStart(start, pos); ok {
+		if next, ok := core.FollowerLogStart(start, pos); ok {
 			return copied.AdvanceLogStart(next, "the log that is copied")
 		}
 	}
@@ -359,17 +360,17 @@ func (mv *move) bounds(copied *log.Log, hw, start int64) error {
 }
 
 // failure is what an error, if it is one, of the copy means for the move. No lock is held.
-func (mv *move) failure(err error) (FollowStep, error) {
+func (mv *move) failure(err error) (core.FollowStep, error) {
 	var storage *log.StorageError
 	switch {
 	case err == nil:
-		return FollowAppend, nil
+		return core.FollowAppend, nil
 	case errors.As(err, &storage) && storage.Offline:
 		mv.m.DirectoryOffline(storage.Dir, storage)
 	case log.IsFull(err) && !errors.Is(err, errPromote): // a promotion that fails takes the copy with it
-		return FollowBackoff, err
+		return core.FollowBackoff, err
 	}
-	return FollowFail, err
+	return core.FollowFail, err
 }
 
 // accepted says whether the controller has taken note that the replica will be in dest; it is told, once.
@@ -415,7 +416,7 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	v := old.View()
 	defer v.Release()
 	// Before anything is appended: behind a batch of the log's latest epoch, records that were cut there would not show.
-	if q, _, _ := mv.query(copied); q.LastFetchedEpoch != NoEpoch && q.FetchOffset > v.LogStartOffset {
+	if q, _, _ := mv.query(copied); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
 		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch || end < q.FetchOffset {
 			return false, nil // the next fetch finds where they part
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -120,7 +121,7 @@ func TestE078_a_move(t *testing.T) {
 			t.Errorf("positions %+v, were %+v", p.Positions(), pos)
 		}
 		current := p.Role().LeaderEpoch
-		for asked, want := range map[int32]OffsetAndEpoch{0: {10, 0}, 1: {10, 0}, 2: {15, 2}, 4: {15, 2}, 5: {20, 5}, current: {20, current}} {
+		for asked, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
 			if got, err := p.OffsetForLeaderEpoch(current, asked); err != nil || got != want {
 				t.Errorf("epoch %d ends: %+v, %v, want %+v", asked, got, err, want)
 			}
@@ -235,7 +236,7 @@ func TestE080_other_directories_are_wanted(t *testing.T) {
 		for _, c := range []struct {
 			topic, path string
 			want        error
-		}{{"t", "/nowhere", ErrUnknownLogDir}, {"t", "/c", nil}, {"no", "/b", ErrUnknownTopicOrPartition},
+		}{{"t", "/nowhere", ErrUnknownLogDir}, {"t", "/c", nil}, {"no", "/b", core.ErrUnknownTopicOrPartition},
 			{strings.Repeat("x", 220), "/b", ErrTopicNameTooLong}} {
 			if err := n.m.MoveReplica(c.topic, 0, c.path); !errors.Is(err, c.want) {
 				t.Errorf("%.5s to %s: %v, want %v", c.topic, c.path, err, c.want)
@@ -537,7 +538,7 @@ func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
 			t.Fatal(err)
 		}
 	}, with)
-	if _, err := n.m.Partition("t", 0); !errors.Is(err, ErrDirectoryMissing) {
+	if _, err := n.m.Partition("t", 0); !errors.Is(err, core.ErrDirectoryMissing) {
 		t.Error(err)
 	}
 }

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // list asks the node for one offset of topic t.
 func (n *node) list(ts int64, current int32) string {
 	n.t.Helper()
-	return n.listAs(ListOffsetsRequest{ReplicaID: ConsumerID, Version: 11, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: current, Timestamp: ts}}})
+	return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 11, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: current, Timestamp: ts}}})
 }
 
 func (n *node) listAs(req ListOffsetsRequest) string {
@@ -91,7 +92,7 @@ func TestE036_unknown_negative_timestamps(t *testing.T) {
 		version int16
 		want    string
 	}{{-7, 11, "35"}, {-3, 6, "35"}, {-6, 10, "35"}, {-2, 1, "(0,-1,0)"}} {
-		req := ListOffsetsRequest{ReplicaID: ConsumerID, Version: c.version, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: c.ts}}}
+		req := ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: c.version, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: c.ts}}}
 		if got := n.listAs(req); got != c.want {
 			t.Errorf("%d at v%d: %s, want %s", c.ts, c.version, got, c.want)
 		}
@@ -104,7 +105,7 @@ func TestE037_the_same_partition_twice(t *testing.T) {
 	n := fixtureF1(t)
 	n.create("other", 1)
 	one := ListOffsetsPartition{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}
-	got := n.m.ListOffsets(ListOffsetsRequest{ReplicaID: ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{one,
+	got := n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{one,
 		{Topic: "other", CurrentLeaderEpoch: -1, Timestamp: -1}, one, {Topic: "nowhere", CurrentLeaderEpoch: -1, Timestamp: -1}}})
 	for i, want := range []string{"42", "0", "42", "3"} {
 		if kind(got[i].Err) != want {
@@ -172,11 +173,11 @@ func TestE042_asking_a_follower(t *testing.T) {
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
 	n.elect("t", 2)
-	req := ListOffsetsRequest{ReplicaID: ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}}}
+	req := ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: -1}}}
 	if got := n.listAs(req); got != "6" {
 		t.Errorf("consumer: %s", got)
 	}
-	req.ReplicaID = DebugConsumerID
+	req.ReplicaID = core.DebugConsumerID
 	if got := n.listAs(req); got != "(0,-1,1)" {
 		t.Errorf("debug: %s", got)
 	}

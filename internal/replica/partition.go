@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Partition is a replica hosted on this broker. All methods may be called concurrently.
@@ -30,15 +31,15 @@ type Partition struct {
 	roleMu sync.RWMutex
 	// mu guards state, and orders high watermark updates.
 	mu    sync.Mutex
-	state *State
+	state *core.State
 
-	role atomic.Pointer[Role]  // state's, for readers
-	gone atomic.Pointer[error] // why the partition cannot be used any more
+	role atomic.Pointer[core.Role] // state's, for readers
+	gone atomic.Pointer[error]     // why the partition cannot be used any more
 	wait watchList
 }
 
 func newPartition(m *Manager, topic string, id int32, topicID metadata.UUID, l *log.Log, minISR int) *Partition {
-	p := &Partition{topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic), state: NewState(m.o.BrokerID, topic, id, minISR)}
+	p := &Partition{topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic), state: core.NewState(m.o.BrokerID, topic, id, minISR)}
 	p.role.Store(p.state.Role())
 	p.held.Store(l)
 	l.SetOnFlushed(p.flushed)
@@ -58,7 +59,7 @@ func (p *Partition) ID() int32 { return p.id }
 func (p *Partition) TopicID() metadata.UUID { return p.topicID }
 
 // Role is the present role, an immutable value.
-func (p *Partition) Role() *Role { return p.role.Load() }
+func (p *Partition) Role() *core.Role { return p.role.Load() }
 
 // Err is why the partition can no longer be used (deleted, reassigned, directory offline, log corrupt), or nil.
 func (p *Partition) Err() error {
@@ -69,7 +70,7 @@ func (p *Partition) Err() error {
 }
 
 // Positions are the log's offsets now.
-func (p *Partition) Positions() Positions {
+func (p *Partition) Positions() core.Positions {
 	v := p.log().View()
 	defer v.Release()
 	return positionsOf(v)
@@ -80,15 +81,15 @@ func (p *Partition) Positions() Positions {
 func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
 	role, v := p.roleAndView()
 	defer v.Release()
-	if role.Kind != RoleLeader || leaderEpoch < role.LeadingSince {
-		return NoOffset
+	if role.Kind != core.RoleLeader || leaderEpoch < role.LeadingSince {
+		return core.NoOffset
 	}
 	return v.HighWatermark
 }
 
 // roleAndView are the role and the log of one moment: a log that was cut, or has grown, under a later role is never
 // shown under an earlier one. The caller releases the view.
-func (p *Partition) roleAndView() (*Role, *log.View) {
+func (p *Partition) roleAndView() (*core.Role, *log.View) {
 	for {
 		role, l := p.role.Load(), p.log()
 		v := l.View()
@@ -99,8 +100,8 @@ func (p *Partition) roleAndView() (*Role, *log.View) {
 	}
 }
 
-func positionsOf(v *log.View) Positions {
-	return Positions{
+func positionsOf(v *log.View) core.Positions {
+	return core.Positions{
 		LogStart: v.LogStartOffset, LocalLogStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark,
 		LastStable: v.LastStableOffset, End: v.EndOffset, AckEnd: v.AckEnd,
 	}
@@ -112,7 +113,7 @@ func (p *Partition) usable(topicID metadata.UUID) error {
 		return err
 	}
 	if topicID != (metadata.UUID{}) && p.topicID != (metadata.UUID{}) && topicID != p.topicID {
-		return &InconsistentTopicIDError{Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID}
+		return &core.InconsistentTopicIDError{Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID}
 	}
 	return nil
 }
@@ -127,7 +128,7 @@ func (p *Partition) stop(err error) {
 }
 
 // lead takes over leadership as l says, or a changed ISR of the reign in force. changed is false when l is stale.
-func (p *Partition) lead(l LeaderAndISR, now time.Time) (was, is *Role, changed bool, err error) {
+func (p *Partition) lead(l core.LeaderAndISR, now time.Time) (was, is *core.Role, changed bool, err error) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
@@ -156,7 +157,7 @@ func (p *Partition) lead(l LeaderAndISR, now time.Time) (was, is *Role, changed 
 }
 
 // follow becomes a follower as l says. start is for the fetcher.
-func (p *Partition) follow(l LeaderAndISR) (was, is *Role, start FollowerStart, changed bool, err error) {
+func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.FollowerStart, changed bool, err error) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
@@ -229,17 +230,17 @@ func (p *Partition) setMinISR(n int) {
 func (p *Partition) raiseMinISR(n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.state.SetMinISR(max(n, p.state.minISR))
+	p.state.RaiseMinISR(n)
 }
 
 // append writes one batch as the leader. all: the rule of acks=all applies. leaderEpoch, unless -1, must be the one in
 // force. The role cannot change before the batch is written and published. A batch that is written by a leader without
 // other replicas is acknowledged with that.
-func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.AppendOptions) (info log.AppendInfo, role *Role, err error) {
+func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.AppendOptions) (info log.AppendInfo, role *core.Role, err error) {
 	p.roleMu.RLock()
 	role = p.role.Load()
 	if err = p.Err(); err == nil {
-		err = role.Check(leaderEpoch, leaderEpoch != NoEpoch, true)
+		err = role.Check(leaderEpoch, leaderEpoch != core.NoEpoch, true)
 	}
 	if err == nil {
 		p.mu.Lock()
@@ -295,8 +296,8 @@ func (p *Partition) acked(required int64, epoch int32) (done bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	role := p.state.Role()
-	if role.Kind != RoleLeader || epoch < role.LeadingSince {
-		return true, role.notLeader()
+	if role.Kind != core.RoleLeader || epoch < role.LeadingSince {
+		return true, role.NotLeader()
 	}
 	v := p.log().View()
 	defer v.Release()
@@ -310,19 +311,19 @@ func (p *Partition) flushedTo(required int64, epoch int32) (done bool, err error
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if v.EndOffset < required && (role.Kind != RoleLeader || epoch < role.LeadingSince) {
-		return true, role.notLeader() // another leader's word has cut it off
+	if v.EndOffset < required && (role.Kind != core.RoleLeader || epoch < role.LeadingSince) {
+		return true, role.NotLeader() // another leader's word has cut it off
 	}
 	return v.AckEnd >= required, nil
 }
 
 // followerFetched records a follower's fetch, made under role, and moves what it allows to move.
-func (p *Partition) followerFetched(f FollowerFetch, role *Role) error {
+func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error {
 	p.mu.Lock()
 	now := p.state.Role()
-	if now.LeaderEpoch != role.LeaderEpoch || now.Kind != RoleLeader {
+	if now.LeaderEpoch != role.LeaderEpoch || now.Kind != core.RoleLeader {
 		p.mu.Unlock()
-		return now.notLeader()
+		return now.NotLeader()
 	}
 	if err := p.state.UpdateFollower(f, p.m.broker); err != nil {
 		p.mu.Unlock()
@@ -358,14 +359,14 @@ func (p *Partition) shrinkISR(now time.Time) {
 }
 
 // alterPartitionDone takes the controller's answer to an ISR change.
-func (p *Partition) alterPartitionDone(sent AlterPartition, outcome AlterOutcome, returned LeaderAndISR) (was, is *Role, reaction AlterReaction) {
+func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR) (was, is *core.Role, reaction core.AlterReaction) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
 	reaction = p.state.AlterPartitionDone(sent, outcome, returned)
 	is = p.state.Role()
 	p.role.Store(is)
-	moved := reaction == AlterAdopted && p.Err() == nil && p.advanceLocked(p.m.now())
+	moved := reaction == core.AlterAdopted && p.Err() == nil && p.advanceLocked(p.m.now())
 	p.mu.Unlock()
 	p.roleMu.Unlock()
 	if moved {
@@ -380,10 +381,10 @@ func (p *Partition) alterPartitionDone(sent AlterPartition, outcome AlterOutcome
 // does not end at expectedEnd (unless that is -1): *log.UnexpectedOffsetError. The batch counts when the high watermark
 // has passed last (HighWatermarkAsLeader).
 func (p *Partition) AppendCoordinator(records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend) (base, last int64, err error) {
-	o := log.AppendOptions{Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != NoOffset, ExpectedEndOffset: expectedEnd, Guard: c.Guard, TxnV2: c.TxnV2}
+	o := log.AppendOptions{Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd, Guard: c.Guard, TxnV2: c.TxnV2}
 	info, _, err := p.append(records, true, leaderEpoch, o)
 	if err != nil {
-		return NoOffset, NoOffset, err
+		return core.NoOffset, core.NoOffset, err
 	}
 	return info.BaseOffset, info.LastOffset, nil
 }
@@ -399,7 +400,7 @@ type TxnGuard = log.TxnGuard
 
 // GuardTxnOffsets is log.Log's, of the leader.
 func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
-	if err := p.Role().Check(NoEpoch, false, true); err != nil {
+	if err := p.Role().Check(core.NoEpoch, false, true); err != nil {
 		return TxnGuard{}, err
 	}
 	return p.log().GuardTxnOffsets(producerID, producerEpoch, v2)

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // ProducePartition is what a Produce request holds for one partition: one record batch.
@@ -139,9 +140,9 @@ func (m *Manager) syncEpochs(partitions []ProducePartition) {
 func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions) (p *Partition, info log.AppendInfo) {
 	in, out := &req.Partitions[i], &d.results[i]
 	*out = ProduceResult{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition,
-		BaseOffset: NoOffset, LastOffset: NoOffset, LogAppendTime: -1, LogStartOffset: NoOffset}
+		BaseOffset: core.NoOffset, LastOffset: core.NoOffset, LogAppendTime: -1, LogStartOffset: core.NoOffset}
 	if req.Acks < -1 || req.Acks > 1 {
-		out.Err = ErrInvalidRequiredAcks
+		out.Err = core.ErrInvalidRequiredAcks
 		return nil, info
 	}
 	if p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition); out.Err != nil {
@@ -152,7 +153,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 		return p, info
 	}
 	o.Guard = in.guard
-	info, role, err := p.append(in.Records, req.Acks == -1, NoEpoch, o)
+	info, role, err := p.append(in.Records, req.Acks == -1, core.NoEpoch, o)
 	if err != nil {
 		out.Err = err
 		return p, log.AppendInfo{}
@@ -187,7 +188,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 	// The timer starts last, so it never finds a watch that is yet to be added.
 	if !d.m.purgatory.enter() {
 		for _, a := range d.pending {
-			a.result.settle(ErrTimedOut)
+			a.result.settle(core.ErrTimedOut)
 		}
 		close(d.done)
 		return
@@ -218,7 +219,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 func (r *ProduceResult) settle(err error) {
 	if err != nil {
 		r.Err = err
-		r.BaseOffset, r.LastOffset, r.LogAppendTime = NoOffset, NoOffset, -1
+		r.BaseOffset, r.LastOffset, r.LogAppendTime = core.NoOffset, core.NoOffset, -1
 	}
 }
 
@@ -233,7 +234,7 @@ func (a *pendingAck) wake() {
 			return
 		}
 		if err == nil {
-			err = ErrTimedOut
+			err = core.ErrTimedOut
 		}
 	}
 	a.d.mu.Lock()
@@ -281,7 +282,7 @@ func (d *DelayedProduce) expireLocked(count func()) {
 			}
 		}
 		count()
-		a.finish(ErrTimedOut)
+		a.finish(core.ErrTimedOut)
 	}
 }
 

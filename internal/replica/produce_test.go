@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // TestE045_required_acks: alone in the ISR a leader acknowledges 0, 1 and all at once and the high watermark is at the end; 2 and
@@ -31,8 +32,8 @@ func TestE045_required_acks(t *testing.T) {
 		t.Errorf("acks 2: %+v", r)
 	}
 	r := n.produceAcks("elsewhere", 1, stamped(1, 0))
-	var not *NotLeaderOrFollowerError
-	if !errors.As(r.Err, &not) || not.Current != (LeaderAndEpoch{2, 0}) {
+	var not *core.NotLeaderOrFollowerError
+	if !errors.As(r.Err, &not) || not.Current != (core.LeaderAndEpoch{Leader: 2, Epoch: 0}) {
 		t.Errorf("elsewhere: %v", r.Err)
 	}
 	if r := n.produceAcks("nowhere", 1, stamped(1, 0)); kind(r.Err) != "3" {
@@ -76,10 +77,10 @@ func TestE044_under_min_isr(t *testing.T) {
 	}
 	n.shadow(1, 0)
 	a := <-n.altered
-	if a.change.Joining != 2 || a.change.NewISR[1] != (ISRMember{2, 20}) {
+	if a.change.Joining != 2 || a.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
 		t.Errorf("%+v", a.change)
 	}
-	a.done(AlterAccepted, LeaderAndISR{Leader: 1, LeaderEpoch: 0, PartitionEpoch: 2, ISR: []int32{1, 2}})
+	a.done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, LeaderEpoch: 0, PartitionEpoch: 2, ISR: []int32{1, 2}})
 	if got := n.fetch(consume(0, -1, -1)); got != "[0-0 e0]" {
 		t.Errorf("with the peer back a consumer sees %s", got)
 	}
@@ -238,15 +239,15 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 		if pos := n.partition("t").Positions(); pos.LastStable != 20 || pos.HighWatermark != 25 {
 			t.Fatalf("%+v", pos)
 		}
-		list := func(iso Isolation, ts int64) string {
-			return n.listAs(ListOffsetsRequest{ReplicaID: ConsumerID, Version: 7, Isolation: iso,
+		list := func(iso core.Isolation, ts int64) string {
+			return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Isolation: iso,
 				Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: ts}}})
 		}
 		if got := list(0, -1) + list(1, -1) + list(0, 23000) + list(1, 23000); got != "(25,-1,5)(20,-1,5)(22,23000,5)(-1,-1,-1)" {
 			t.Errorf("E-039: %s", got)
 		}
 		req := consume(20, -1, -1)
-		req.Isolation, req.MaxWait = ReadCommitted, 30*time.Second
+		req.Isolation, req.MaxWait = core.ReadCommitted, 30*time.Second
 		got := make(chan *FetchResult)
 		began := time.Now()
 		go func() { got <- n.m.Fetch(t.Context(), req) }()
@@ -265,7 +266,7 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 		if time.Since(began) != 0 {
 			t.Errorf("after %v", time.Since(began))
 		}
-		req.Isolation = ReadUncommitted
+		req.Isolation = core.ReadUncommitted
 		res = n.m.Fetch(t.Context(), req)
 		if res.Partitions[0].AbortedTxns != nil {
 			t.Error("aborted transactions told to read_uncommitted")

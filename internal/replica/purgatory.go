@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // waiter is somebody who waits for partitions to get somewhere. wake is called without any lock held, on the goroutine
@@ -21,7 +23,7 @@ const (
 	boundAny                            // any change at all
 )
 
-func (k boundKind) of(pos Positions) int64 {
+func (k boundKind) of(pos core.Positions) int64 {
 	switch k {
 	case boundEnd:
 		return pos.End
@@ -82,7 +84,7 @@ func (w *watch) remove() {
 func (l *watchList) empty() bool { return l.count.Load() == 0 }
 
 // passed wakes those whose bound lies above what they wait for.
-func (l *watchList) passed(pos Positions) {
+func (l *watchList) passed(pos core.Positions) {
 	l.wake(func(w *watch) bool {
 		due := w.kind == boundAny || w.kind.of(pos) > w.offset
 		if due && w.kind == boundEnd {

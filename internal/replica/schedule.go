@@ -28,7 +28,7 @@ func (m *Manager) schedule() {
 	defer housekeeping.Stop()
 	laggards := time.NewTicker(m.o.ReplicaLagMax / 2)
 	defer laggards.Stop()
-	m.o.Dirs.WatchRoom(m.now())
+	m.o.Dirs.CheckDiskSpace(m.now())
 	var early time.Time // when retention last ran for want of room
 	for {
 		select {
@@ -44,7 +44,7 @@ func (m *Manager) schedule() {
 			m.report("checkpoint recovery points and log starts", m.o.Dirs.CheckpointPositions())
 		case <-housekeeping.C:
 			now := m.now()
-			if short := m.o.Dirs.WatchRoom(now); short && now.Sub(early) >= shortRetention {
+			if short := m.o.Dirs.CheckDiskSpace(now); short && now.Sub(early) >= shortRetention {
 				early = now
 				m.retain()
 			}

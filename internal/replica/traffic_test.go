@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // Records and bytes are counted once for all and once for their topic; a retry that was stored before counts as a
@@ -16,7 +17,7 @@ func TestTrafficCounts(t *testing.T) {
 	var tr traffic
 	tr.produced(&ProduceResult{BaseOffset: 10, LastOffset: 14}, 100, false)
 	tr.produced(&ProduceResult{BaseOffset: 10, LastOffset: 14}, 100, true)
-	tr.produced(&ProduceResult{BaseOffset: NoOffset, LastOffset: NoOffset, Err: errors.New("no")}, 7, false)
+	tr.produced(&ProduceResult{BaseOffset: core.NoOffset, LastOffset: core.NoOffset, Err: errors.New("no")}, 7, false)
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 50}}, true)
 	tr.fetched(&FetchedPartition{Err: errors.New("no")}, true)
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 9}}, false)

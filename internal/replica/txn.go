@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // TxnVerification is a question to the coordinator of a transaction: are these partitions part of it?
@@ -44,7 +45,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 			batches = make([]record.Batch, len(req.Partitions))
 			v.ProducerID, v.ProducerEpoch = batch.ProducerID(), batch.ProducerEpoch()
 		} else if batch.ProducerID() != v.ProducerID || batch.ProducerEpoch() != v.ProducerEpoch {
-			return ErrSeveralProducers
+			return core.ErrSeveralProducers
 		}
 		batches[i] = batch
 	}
@@ -56,7 +57,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		in := &req.Partitions[i]
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
 		if err == nil {
-			err = p.Role().Check(NoEpoch, false, true)
+			err = p.Role().Check(core.NoEpoch, false, true)
 		}
 		if err == nil {
 			in.guard, err = p.log().GuardTxn(batch, v.Add)
@@ -83,7 +84,7 @@ func (m *Manager) verifyTxn(ctx context.Context, v TxnVerification) []error {
 	}
 	answers := make([]error, len(v.Partitions))
 	for i := range answers {
-		answers[i] = ErrTxnUnverified
+		answers[i] = core.ErrTxnUnverified
 	}
 	return answers
 }

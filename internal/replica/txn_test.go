@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // txnBatch is a batch of one record in a transaction.
@@ -93,10 +95,10 @@ func TestAdmitTransaction(t *testing.T) {
 	if len(c.asked) != 2 || fmt.Sprint(c.asked[1]) != "{tx 7 3 true [{b 0}]}" {
 		t.Errorf("asked %+v", c.asked[1:])
 	}
-	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, ErrSeveralProducers) || len(c.asked) != 2 {
+	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.asked) != 2 {
 		t.Errorf("two producers: %v, asked %d times", err, len(c.asked))
 	}
-	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, log.ErrInvalidProducerEpoch) || len(c.asked) != 2 {
+	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.asked) != 2 {
 		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.asked))
 	}
 }
@@ -107,7 +109,7 @@ func TestNoCoordinator(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1)
-	if got, err := n.admitted(12, []string{"t"}, txnBatch(7, 3, 0)); err != nil || !errors.Is(got[0].Err, ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
+	if got, err := n.admitted(12, []string{"t"}, txnBatch(7, 3, 0)); err != nil || !errors.Is(got[0].Err, core.ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -140,7 +142,7 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 		<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 		return []error{nil}
 	}
-	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil || !errors.Is(got[0].Err, log.ErrInvalidTxnState) {
+	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidTxnState) {
 		t.Errorf("a marker in between: %+v, %v", got, err)
 	}
 	stable("a marker in between", 3)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // counting is a waiter that counts its wakes.
@@ -35,13 +36,13 @@ func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 			t.Errorf("%s: woken %d %d %d %d, want %d %d %d %d", what, end.n, hw.n, lso.n, any.n, wantEnd, wantHW, wantLSO, wantAny)
 		}
 	}
-	l.passed(Positions{End: 9, HighWatermark: 9, LastStable: 9})
+	l.passed(core.Positions{End: 9, HighWatermark: 9, LastStable: 9})
 	check("at", 0, 0, 0, 1)
-	l.passed(Positions{End: 10, HighWatermark: 9, LastStable: 9})
+	l.passed(core.Positions{End: 10, HighWatermark: 9, LastStable: 9})
 	check("end", 1, 0, 0, 2)
-	l.passed(Positions{End: 10, HighWatermark: 10, LastStable: 9})
+	l.passed(core.Positions{End: 10, HighWatermark: 10, LastStable: 9})
 	check("high watermark", 1, 1, 0, 3)
-	l.passed(Positions{End: 10, HighWatermark: 10, LastStable: 10})
+	l.passed(core.Positions{End: 10, HighWatermark: 10, LastStable: 10})
 	check("last stable", 1, 2, 1, 4)
 	l.all()
 	check("all", 2, 3, 2, 5)
@@ -110,7 +111,7 @@ func TestProgressOfAnEarlierEpochDoesNotCount(t *testing.T) {
 	p := n.partition("t")
 	role := p.Role()
 	n.elect("t", 1)
-	f := FollowerFetch{ReplicaID: 2, BrokerEpoch: 20, FetchOffset: 0, LeaderEnd: 0, At: time.Now()}
+	f := core.FollowerFetch{ReplicaID: 2, BrokerEpoch: 20, FetchOffset: 0, LeaderEnd: 0, At: time.Now()}
 	if err := p.followerFetched(f, role); kind(err) != "6" {
 		t.Errorf("%v", err)
 	}
@@ -154,7 +155,7 @@ func TestDeletionBelowAParkedFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 		req := consume(0, -1, -1)
-		req.Isolation, req.MaxWait = ReadCommitted, time.Hour
+		req.Isolation, req.MaxWait = core.ReadCommitted, time.Hour
 		got := make(chan string)
 		began := time.Now()
 		go func() { got <- n.fetch(req) }()
@@ -212,7 +213,7 @@ func TestEverythingAtOnce(t *testing.T) {
 		})
 	}
 	until(func() {
-		check("list", n.m.ListOffsets(ListOffsetsRequest{ReplicaID: ConsumerID, Version: 7,
+		check("list", n.m.ListOffsets(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
 			Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: 1}}})[0].Err)
 		check("delete", n.deleteTo(-1).Err)
 	})

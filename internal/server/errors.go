@@ -11,9 +11,11 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/txn"
 )
 
@@ -22,34 +24,34 @@ var sentinels = []struct {
 	err  error
 	code *kerr.Error
 }{
-	{replica.ErrUnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
-	{replica.ErrUnknownTopicID, kerr.UnknownTopicID},
-	{replica.ErrNotEnoughReplicas, kerr.NotEnoughReplicas},
-	{replica.ErrNotEnoughReplicasAfterAppend, kerr.NotEnoughReplicasAfterAppend},
-	{replica.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
-	{replica.ErrTimedOut, kerr.RequestTimedOut},
-	{replica.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
-	{replica.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
-	{replica.ErrDuplicatePartition, kerr.InvalidRequest},
-	{replica.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
-	{replica.ErrPolicyViolation, kerr.PolicyViolation},
-	{replica.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as Kafka: every client takes it for a reason to try again
-	{replica.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
-	{replica.ErrClosed, kerr.NotLeaderForPartition},
+	{core.ErrUnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
+	{core.ErrUnknownTopicID, kerr.UnknownTopicID},
+	{core.ErrNotEnoughReplicas, kerr.NotEnoughReplicas},
+	{core.ErrNotEnoughReplicasAfterAppend, kerr.NotEnoughReplicasAfterAppend},
+	{core.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
+	{core.ErrTimedOut, kerr.RequestTimedOut},
+	{core.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
+	{core.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
+	{core.ErrDuplicatePartition, kerr.InvalidRequest},
+	{core.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
+	{core.ErrPolicyViolation, kerr.PolicyViolation},
+	{core.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as Kafka: every client takes it for a reason to try again
+	{core.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
+	{core.ErrClosed, kerr.NotLeaderForPartition},
 	{replica.ErrReplicaNotHere, kerr.ReplicaNotAvailable},
 	{replica.ErrUnknownLogDir, kerr.LogDirNotFound},
 	{replica.ErrCordonedLogDir, kerr.InvalidReplicaAssignment},
 	{replica.ErrTopicNameTooLong, kerr.InvalidTopicException},
-	{replica.ErrNotLeaderOrFollower, kerr.NotLeaderForPartition},
-	{replica.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch},
-	{replica.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch},
-	{replica.ErrInconsistentTopicID, kerr.InconsistentTopicID},
-	{replica.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
+	{core.ErrNotLeaderOrFollower, kerr.NotLeaderForPartition},
+	{core.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch},
+	{core.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch},
+	{core.ErrInconsistentTopicID, kerr.InconsistentTopicID},
+	{core.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
 
-	{log.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber},
-	{log.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch},
-	{log.ErrInvalidTxnState, kerr.InvalidTxnState},
-	{log.ErrCoordinatorFenced, kerr.TransactionCoordinatorFenced},
+	{producer.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber},
+	{producer.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch},
+	{producer.ErrInvalidTxnState, kerr.InvalidTxnState},
+	{producer.ErrCoordinatorFenced, kerr.TransactionCoordinatorFenced},
 	{log.ErrTooManyProducers, kerr.ThrottlingQuotaExceeded},
 	{log.ErrRecordListTooLarge, kerr.RecordListTooLarge},
 	{log.ErrClosed, kerr.NotLeaderForPartition},

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -67,9 +68,9 @@ func (a *brokerAPI) handleFetch(r *Request) Response {
 func (a *brokerAPI) fetch(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
 	targets, refused := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
-		ReplicaID: max(req.ReplicaID, replica.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
+		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes), MaxWait: time.Duration(req.MaxWaitMillis) * time.Millisecond,
-		Isolation: replica.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
+		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
 	}
 	if len(refused) > 0 {
 		query.MaxWait = 0 // an error is news: it does not wait for records of others
@@ -202,7 +203,7 @@ func fillFetchPartition(p *wire.FetchResponsePartition, f *replica.FetchedPartit
 	if f.Records.Length > 0 {
 		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
 	}
-	if replica.Isolation(req.IsolationLevel) == replica.ReadCommitted {
+	if core.Isolation(req.IsolationLevel) == core.ReadCommitted {
 		p.AbortedTransactions = abortedOf(f.AbortedTxns)
 	}
 }
@@ -219,14 +220,14 @@ func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedT
 
 // currentLeader is the leader that an error knows of: those of a wrong or fenced
 // leader carry it.
-func currentLeader(err error) (replica.LeaderAndEpoch, bool) {
-	var elsewhere *replica.NotLeaderOrFollowerError
-	var fenced *replica.FencedLeaderEpochError
+func currentLeader(err error) (core.LeaderAndEpoch, bool) {
+	var elsewhere *core.NotLeaderOrFollowerError
+	var fenced *core.FencedLeaderEpochError
 	switch {
 	case errors.As(err, &elsewhere):
 		return elsewhere.Current, true
 	case errors.As(err, &fenced):
 		return fenced.Current, true
 	}
-	return replica.LeaderAndEpoch{}, false
+	return core.LeaderAndEpoch{}, false
 }

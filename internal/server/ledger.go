@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -51,7 +51,7 @@ func (r *Request) actor() string { return ledger.Client(r.ClientID, r.ClientAddr
 
 // tellOutOfRange tells that a consumer's fetch failed, if that was for its offset: a reset is what follows.
 func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
-	var out *replica.OffsetOutOfRangeError
+	var out *core.OffsetOutOfRangeError
 	if !errors.As(err, &out) {
 		return
 	}

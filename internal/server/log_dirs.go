@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -116,10 +116,10 @@ type TopicGrowth struct {
 // newLogDirRoom is nil when there is nothing to tell.
 func newLogDirRoom(dir replica.LogDirDescription) *LogDirRoom {
 	r := dir.Room
-	if r == nil || r.Level == log.RoomPlenty && !r.HasTimeLeft {
+	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
 		return nil
 	}
-	out := &LogDirRoom{Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve, BytesPerSec: int64(r.Pace)}
+	out := &LogDirRoom{Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve, BytesPerSec: int64(r.BytesPerSecond)}
 	if r.HasTimeLeft {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))
 	}

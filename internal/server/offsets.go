@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -15,7 +16,7 @@ import (
 // v2 isolation level. v4 leader epochs. v5 may answer OFFSET_NOT_AVAILABLE, which is
 // LEADER_NOT_AVAILABLE before. v6 flexible. v7, v8, v9, v11 add special timestamps.
 func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
-	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: replica.Isolation(req.IsolationLevel), Version: req.Version}
+	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]

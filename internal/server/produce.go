@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -198,7 +199,7 @@ func (a *brokerAPI) produceResponse(r *Request, req *kmsg.ProduceRequest, slots 
 				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Refused) {
 					p.LogStartOffset = a.logStartBeside(p.ErrorCode, slot)
 				}
-				var elsewhere *replica.NotLeaderOrFollowerError
+				var elsewhere *core.NotLeaderOrFollowerError
 				if errors.As(err, &elsewhere) && req.Version >= 10 {
 					p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = elsewhere.Current.Leader, elsewhere.Current.Epoch
 					endpoints.add(elsewhere.Current.Leader)

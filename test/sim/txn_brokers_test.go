@@ -59,7 +59,7 @@ func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
 }
 
 // verify is what the leader of a partition does before the first write of a transaction: it asks the coordinator.
-func (w *pipeline) verify(p *partition, by producer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
+func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
 	leader := p.log
 	if leader == nil {
 		reply(errRetry)
@@ -89,14 +89,14 @@ func (w *pipeline) verify(p *partition, by producer, take func() (log.TxnGuard, 
 }
 
 // produce is Produce at the leader.
-func (w *pipeline) produce(p *partition, by producer, b record.Batch, reply func(error)) {
+func (w *pipeline) produce(p *partition, by txnProducer, b record.Batch, reply func(error)) {
 	w.verify(p, by, func() (log.TxnGuard, error) { return p.log.GuardTxn(b, by.v2()) }, reply, func(guard log.TxnGuard) {
 		p.write(b, log.AppendOptions{Guard: guard}, reply)
 	})
 }
 
 // commitOffsets is TxnOffsetCommit at the group's coordinator.
-func (w *pipeline) commitOffsets(by producer, req *kmsg.TxnOffsetCommitRequest, reply func(error)) {
+func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitRequest, reply func(error)) {
 	h := w.groups
 	w.verify(h.partition, by, func() (log.TxnGuard, error) { return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2()) }, reply, func(guard log.TxnGuard) {
 		h.flush()

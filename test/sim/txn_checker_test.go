@@ -30,7 +30,7 @@ func readOutput(value []byte) (serial int, it item) {
 // A transaction is what its producer knows of it, and how much of it was read.
 type transaction struct {
 	serial       int
-	by           producer
+	by           txnProducer
 	items        []item
 	ends         map[int32]int64 // the offsets that it commits
 	commits      bool            // its producer asked for that

@@ -105,7 +105,7 @@ func (k *worker) refused(err error) {
 func (k *worker) sendBeat(req *kmsg.ConsumerGroupHeartbeatRequest, then func(*group.ConsumerHeartbeatReply)) {
 	w := k.w
 	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
-		fx := s.ConsumerGroupHeartbeat(w.now, to, group.RequestContext{ClientID: k.producer.name}, req)
+		fx := s.ConsumerGroupHeartbeat(w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
 		if fx.Beside != nil {
 			w.groups.later(w.between(0, 300*time.Millisecond), func() {
 				w.count("group: regular expressions resolved")
@@ -183,7 +183,7 @@ func (k *worker) join() {
 		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "in-turn", Metadata: subscription.AppendTo(nil)}},
 	}
 	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
-		return s.JoinGroup(k.w.now, to, group.RequestContext{ClientID: k.producer.name}, req)
+		return s.JoinGroup(k.w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
 	}, func(r *group.JoinReply) {
 		if r.Err == nil || errors.Is(r.Err, group.ErrMemberIDRequired) {
 			k.memberID = r.MemberID

@@ -150,13 +150,13 @@ func (w *pipeline) startCoordinators() {
 
 // startWorker begins a process, with protocols of its own.
 func (w *pipeline) startWorker(name string, instanceID *string) *worker {
-	k := &worker{w: w, producer: producer{name: name, id: -1, epoch: -1}, positions: map[int32]int64{}}
+	k := &worker{w: w, txnProducer: txnProducer{name: name, id: -1, epoch: -1}, positions: map[int32]int64{}}
 	k.classic, k.regex, k.instanceID = w.chance(w.classic), w.chance(30), instanceID
 	if !k.classic {
 		k.memberID = fmt.Sprint(name, "-n", w.nextID())
 	}
 	if w.onlyV2[name] || w.level == txn.Version2 && w.chance(30) {
-		k.producer.version = txn.Version2
+		k.txnProducer.version = txn.Version2
 	}
 	w.workers = append(slices.DeleteFunc(w.workers, func(k *worker) bool { return k.dead }), k)
 	k.after(w.between(0, 3*time.Second), func() {
@@ -168,7 +168,7 @@ func (w *pipeline) startWorker(name string, instanceID *string) *worker {
 
 // replace starts the process that follows k, once.
 func (w *pipeline) replace(k *worker) {
-	if name := k.producer.name; w.newest[name] == k {
+	if name := k.txnProducer.name; w.newest[name] == k {
 		w.newest[name] = w.startWorker(name, k.instanceID)
 	}
 }

@@ -9,31 +9,31 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// A producer is who a request of a transaction says it is from.
-type producer struct {
+// A txnProducer is who a request of a transaction says it is from.
+type txnProducer struct {
 	name    string // the transactional id
 	id      int64
 	epoch   int16
 	version int16
 }
 
-func (p producer) v2() bool { return p.version == txn.Version2 }
+func (p txnProducer) v2() bool { return p.version == txn.Version2 }
 
-func (p producer) adds(to *partition) txn.AddRequest {
+func (p txnProducer) adds(to *partition) txn.AddRequest {
 	return txn.AddRequest{ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version, Partitions: []txn.TopicPartition{to.name}}
 }
 
 // A worker is one process of a consume-transform-produce application (KIP-447). Its partitions change only between
 // transactions, as in a poll loop, while its heartbeats go on beside them.
 type worker struct {
-	w        *pipeline
-	producer producer
+	w           *pipeline
+	txnProducer txnProducer
 	membership
 	dead      bool
 	wakes     time.Time // it is paused until then
@@ -59,7 +59,7 @@ func (k *worker) soon(do func()) { k.after(k.w.between(20*time.Millisecond, 300*
 // exit ends the process. Another takes its place, unless one has.
 func (k *worker) exit(cause string) {
 	k.w.count("worker: " + cause)
-	k.w.note("that was %s, member %s", k.producer.name, k.memberID)
+	k.w.note("that was %s, member %s", k.txnProducer.name, k.memberID)
 	k.dead = true
 	k.w.replace(k)
 }
@@ -70,7 +70,7 @@ func retriable(err error) bool {
 
 // insist sends a request of the producer until its outcome is known. With impatient it may give up before.
 func (k *worker) insist(impatient bool, serve func(reply func(error)), then func(error)) {
-	rpc(k.w, route{requestTimeout, k.producer.v2()}, errRetry, serve, func(err error) {
+	rpc(k.w, route{requestTimeout, k.txnProducer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
 			if retriable(err) && !(impatient && errors.Is(err, errRetry) && k.w.fault(30, "producer gives up waiting")) {
 				k.soon(func() { k.insist(impatient, serve, then) })
@@ -83,7 +83,7 @@ func (k *worker) insist(impatient bool, serve func(reply func(error)), then func
 
 // initProducer asks for an epoch: the first of the process, or the next after one that it has (KIP-360).
 func (k *worker) initProducer() {
-	req := txn.InitRequest{ID: k.producer.name, TimeoutMs: 6000, ProducerID: k.producer.id, ProducerEpoch: k.producer.epoch}
+	req := txn.InitRequest{ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch}
 	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
 		k.w.txns.ask(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.InitProducerID(k.w.now, to, req) })
 	}, func(response shard.Response) {
@@ -102,21 +102,21 @@ func (k *worker) initProducer() {
 }
 
 func (k *worker) newEpoch(id int64, epoch int16) {
-	if k.producer.id >= 0 && id != k.producer.id {
+	if k.txnProducer.id >= 0 && id != k.txnProducer.id {
 		k.w.count("transactions: epochs of a producer id used up")
 	}
-	k.producer.id, k.producer.epoch, k.sequences = id, epoch, map[*partition]int32{}
+	k.txnProducer.id, k.txnProducer.epoch, k.sequences = id, epoch, map[*partition]int32{}
 }
 
 // fenced ends the process for an error that says so. Any other is one that a correct client must never get.
 func (k *worker) fenced(err error) {
-	for _, fatal := range []error{txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState, log.ErrInvalidProducerEpoch} {
+	for _, fatal := range []error{txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState, producer.ErrInvalidProducerEpoch} {
 		if errors.Is(err, fatal) {
 			k.exit("producer fenced")
 			return
 		}
 	}
-	k.w.fail("%+v gets %v", k.producer, err)
+	k.w.fail("%+v gets %v", k.txnProducer, err)
 }
 
 // poll is one turn of the worker's loop.
@@ -124,7 +124,7 @@ func (k *worker) poll() {
 	if !k.rebalance() {
 		return
 	}
-	t := &transaction{serial: len(k.w.transactions), by: k.producer, ends: map[int32]int64{}}
+	t := &transaction{serial: len(k.w.transactions), by: k.txnProducer, ends: map[int32]int64{}}
 	var unknown []int32
 	for _, p := range k.owned {
 		position, ok := k.positions[p]
@@ -218,7 +218,7 @@ func (k *worker) write(t *transaction, writes []write) {
 			k.write(t, writes[1:])
 		case errors.Is(err, group.ErrIllegalGeneration), errors.Is(err, group.ErrUnknownMemberID), errors.Is(err, group.ErrFencedInstanceID):
 			k.end(t, "aborted, the group refused its offsets")
-		case !retriable(err) && !errors.Is(err, log.ErrInvalidTxnState) && !errors.Is(err, txn.ErrTransactionAbortable):
+		case !retriable(err) && !errors.Is(err, producer.ErrInvalidTxnState) && !errors.Is(err, txn.ErrTransactionAbortable):
 			k.fenced(err)
 		default:
 			k.end(t, gaveUp)

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // rows are what a run is to have seen: what followers do with answers (4.2), how they cut their logs (4.3), out of range (4.6), and how
@@ -64,11 +65,11 @@ func (c *coverage) hit(row string) {
 func (c *coverage) followed(e replica.FollowEvent) {
 	if e.Cut != nil {
 		switch {
-		case e.Leader.Offset == replica.NoOffset:
+		case e.Leader.Offset == core.NoOffset:
 			c.hit("cut: no end offset, to the high watermark")
-		case e.Leader.Epoch == replica.NoEpoch:
+		case e.Leader.Epoch == core.NoEpoch:
 			c.hit("cut: no epoch, to the leader's end")
-		case e.Cut.Epoch == replica.NoEpoch:
+		case e.Cut.Epoch == core.NoEpoch:
 			c.hit("cut: the leader's epoch is beyond ours, to its end")
 		case e.Cut.Finished:
 			c.hit("cut: the leader's epoch is ours, least of both ends")
@@ -81,25 +82,25 @@ func (c *coverage) followed(e replica.FollowEvent) {
 		return
 	}
 	switch err := e.Answer.Err; {
-	case e.Answer.Diverging && e.Step != replica.FollowIgnore:
+	case e.Answer.Diverging && e.Step != core.FollowIgnore:
 		c.hit("follow: diverging epoch, cut")
-	case errors.Is(err, replica.ErrFencedLeaderEpoch) && e.Step == replica.FollowIgnore:
+	case errors.Is(err, core.ErrFencedLeaderEpoch) && e.Step == core.FollowIgnore:
 		c.hit("follow: fenced epoch (74), answer to an older epoch")
-	case e.Step == replica.FollowIgnore:
-	case errors.Is(err, replica.ErrOffsetOutOfRange):
+	case e.Step == core.FollowIgnore:
+	case errors.Is(err, core.ErrOffsetOutOfRange):
 		c.hit("follow: offset out of range (1)")
-		if e.Step == replica.FollowAppend && e.Partition.Positions().LogStart > 0 {
+		if e.Step == core.FollowAppend && e.Partition.Positions().LogStart > 0 {
 			c.hit("range: the leader begins later, started over")
 		}
-	case errors.Is(err, replica.ErrOffsetMovedToTieredStorage):
+	case errors.Is(err, core.ErrOffsetMovedToTieredStorage):
 		c.hit("follow: moved to tiered storage (109)")
-	case errors.Is(err, replica.ErrFencedLeaderEpoch):
+	case errors.Is(err, core.ErrFencedLeaderEpoch):
 		c.hit("follow: fenced epoch (74), stopped")
-	case e.Step == replica.FollowFail:
+	case e.Step == core.FollowFail:
 		c.hit("follow: failure here (56, out of order), stopped as failed")
-	case errors.Is(err, replica.ErrCorrupt), e.Step == replica.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch that is not known"):
+	case errors.Is(err, core.ErrCorrupt), e.Step == core.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch that is not known"):
 		c.hit("follow: corrupt records (2 87, CRC), backed off")
-	case e.Step == replica.FollowBackoff && err == nil:
+	case e.Step == core.FollowBackoff && err == nil:
 		c.hit("follow: records of a later epoch than the request's left out (KAFKA-18723)")
 	case err != nil:
 		c.hit("follow: unknown epoch, not leader, unknown topic (75 6 3 100 103), backed off")

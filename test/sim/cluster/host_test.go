@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -264,7 +265,7 @@ func (h *host) node() *cli.Node {
 func (l *life) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
-	if e.Cut == nil && !e.Answer.Diverging && e.Step == replica.FollowAppend {
+	if e.Cut == nil && !e.Answer.Diverging && e.Step == core.FollowAppend {
 		delete(l.circles, e.Partition)
 	} else if e.Cut != nil {
 		if l.circles == nil {
@@ -324,7 +325,7 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 func (b *badLeader) blur(a *replica.Followed) {
 	switch b.rng.IntN(3) {
 	case 0:
-		a.DivergingEpoch.Epoch = replica.NoEpoch
+		a.DivergingEpoch.Epoch = core.NoEpoch
 	case 1:
 		a.DivergingEpoch.Epoch = math.MaxInt32
 	case 2:
@@ -333,7 +334,7 @@ func (b *badLeader) blur(a *replica.Followed) {
 			return
 		}
 		if p, err := n.Replicas().PartitionByID(a.TopicID, a.Partition); err == nil && p.Positions().HighWatermark >= a.DivergingEpoch.Offset {
-			a.DivergingEpoch = replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+			a.DivergingEpoch = core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 		}
 	}
 }
@@ -359,10 +360,10 @@ func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
 			a.Records[21+b.rng.IntN(size-21)] ^= 1 << b.rng.IntN(8)
 		}
 	case 3:
-		a.Err, a.Records = fmt.Errorf("%w: as said by the leader", replica.ErrCorrupt), nil
+		a.Err, a.Records = fmt.Errorf("%w: as said by the leader", core.ErrCorrupt), nil
 	case 4:
-		a.Err, a.Records = replica.ErrOffsetMovedToTieredStorage, nil
+		a.Err, a.Records = core.ErrOffsetMovedToTieredStorage, nil
 	case 5:
-		a.Err, a.Records = fmt.Errorf("%w: something unknown", replica.ErrLeaderFailed), nil
+		a.Err, a.Records = fmt.Errorf("%w: something unknown", core.ErrLeaderFailed), nil
 	}
 }

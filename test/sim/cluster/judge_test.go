@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // judge looks at every replica of every partition, and says what is wrong.
@@ -108,7 +109,7 @@ func (j *judge) look(whole bool) error {
 	type leading struct {
 		m    *mirror
 		p    *partitionState
-		role *replica.Role
+		role *core.Role
 		hw   int64
 	}
 	var leaders []leading
@@ -135,7 +136,7 @@ func (j *judge) look(whole bool) error {
 				if err != nil {
 					return fmt.Errorf("node %d, %s, %s in epoch %d: %w", h.id, p, role.Kind, role.LeaderEpoch, err)
 				}
-				if m != nil && l.ready.Load() && role.Kind == replica.RoleLeader && one.Role() == role {
+				if m != nil && l.ready.Load() && role.Kind == core.RoleLeader && one.Role() == role {
 					leaders = append(leaders, leading{m, p, role, pos.HighWatermark})
 				}
 			}
@@ -153,7 +154,7 @@ func (j *judge) look(whole bool) error {
 }
 
 // read brings the mirror of a replica up to date. nil: the replica went away meanwhile.
-func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole bool) (*mirror, replica.Positions, error) {
+func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
@@ -273,7 +274,7 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 
 // leads checks a leader: that it is the one (P3), that it has what was promised (P5), and that the in-sync replicas have
 // what it shows (P6).
-func (j *judge) leads(m *mirror, p *partitionState, role *replica.Role, hw int64) error {
+func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
 	if leader, ok := p.leaders[role.LeaderEpoch]; ok && int(leader) != m.l.h.id {
 		return fmt.Errorf("P3: the controllers have made broker %d leader of that epoch", leader)
 	} else if !ok {
@@ -302,7 +303,7 @@ func (j *judge) leads(m *mirror, p *partitionState, role *replica.Role, hw int64
 		}
 		before := one.Role()
 		end := one.Positions().End
-		if before.Kind != replica.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before || !slices.Contains(before.ISR, id) {
+		if before.Kind != core.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before || !slices.Contains(before.ISR, id) {
 			continue
 		}
 		if end < hw {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -217,11 +218,11 @@ func (w *world) replicaAt(node int, topic metadata.UUID, partition int32) *repli
 }
 
 // roleAt is what a node believes of a partition: no epoch and nobody in sync if it has none.
-func (w *world) roleAt(node int, topic metadata.UUID, partition int32) replica.LeaderAndISR {
+func (w *world) roleAt(node int, topic metadata.UUID, partition int32) core.LeaderAndISR {
 	if one := w.replicaAt(node, topic, partition); one != nil {
 		return one.Role().LeaderAndISR
 	}
-	return replica.LeaderAndISR{LeaderEpoch: replica.NoEpoch}
+	return core.LeaderAndISR{LeaderEpoch: core.NoEpoch}
 }
 
 // allLost says whether every replica that was in sync has lost what was not synced since. Where no eligible leaders are

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -354,7 +355,7 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 		}
 		l.SetHighWatermark(p.end)
 	case l.Err() == nil:
-		if errors.Is(err, log.ErrOutOfOrderSequence) && (p.compacts() || !p.hasDataOf(e.pid, l)) {
+		if errors.Is(err, producer.ErrOutOfOrderSequence) && (p.compacts() || !p.hasDataOf(e.pid, l)) {
 			// As in Kafka: what is known of the producer is a marker, its data was deleted.
 			p.entries, p.nextSeq[e.pid] = p.entries[:len(p.entries)-1], 0
 			return nil

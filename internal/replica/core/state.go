@@ -9,7 +9,7 @@
 //
 // Lock order: Partition.roleMu, Partition.mu, the log's own locks, watchList.mu. A waiter is called with none
 // of them held. Manager.mu is taken alone.
-package replica
+package core
 
 import (
 	"slices"
@@ -281,11 +281,11 @@ type FollowerFetch struct {
 func (s *State) UpdateFollower(f FollowerFetch, brokers BrokerLookup) error {
 	p := s.follower(f.ReplicaID)
 	if p == nil {
-		return s.role.notLeader()
+		return s.role.NotLeader()
 	}
 	if f.BrokerEpoch != -1 && !mutantStaleBrokerEpoch {
 		if b, ok := brokers(f.ReplicaID); ok && b.Epoch > f.BrokerEpoch {
-			return s.role.notLeader()
+			return s.role.NotLeader()
 		}
 	}
 	if f.FetchOffset >= f.LeaderEnd {
@@ -307,3 +307,6 @@ func later(a, b time.Time) time.Time {
 	}
 	return a
 }
+
+// RaiseMinISR sets min.insync.replicas to n unless it is higher already.
+func (s *State) RaiseMinISR(n int) { s.SetMinISR(max(n, s.minISR)) }

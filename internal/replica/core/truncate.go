@@ -1,4 +1,4 @@
-package replica
+package core
 
 import "github.com/stelelog/stele/internal/epoch"
 

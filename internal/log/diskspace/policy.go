@@ -1,4 +1,4 @@
-package log
+package diskspace
 
 import (
 	"fmt"
@@ -9,28 +9,28 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// RoomLevel is how far up the ladder towards a full disk a log directory stands.
-type RoomLevel int32
+// Level is how far up the ladder towards a full disk a log directory stands.
+type Level int32
 
 // The levels, each with what it does beside those before it.
 const (
-	// RoomPlenty does nothing.
-	RoomPlenty RoomLevel = iota
-	// RoomFilling warns: at the present pace clients' writes will be refused within forecastNear.
-	RoomFilling
-	// RoomSoft runs retention early, deletes files without their delay, and slows producers.
-	RoomSoft
-	// RoomReserve refuses clients' writes; what is left is for everything else.
-	RoomReserve
+	// Plenty does nothing.
+	Plenty Level = iota
+	// Filling warns: at the present pace clients' writes will be refused within forecastNear.
+	Filling
+	// SoftLimit runs retention early, deletes files without their delay, and slows producers.
+	SoftLimit
+	// Reserve refuses clients' writes; what is left is for everything else.
+	Reserve
 )
 
-func (l RoomLevel) String() string {
+func (l Level) String() string {
 	return [...]string{"plenty", "filling", "soft limit", "reserve"}[l]
 }
 
-// RoomLimits are the free bytes of a volume at which a log directory on it takes measures. A negative limit stands for
+// Limits are the free bytes of a volume at which a log directory on it takes measures. A negative limit stands for
 // one that fits the volume, 0 for none.
-type RoomLimits struct {
+type Limits struct {
 	Soft, Reserve int64
 }
 
@@ -41,7 +41,7 @@ const (
 
 // on are the limits for a volume of total bytes: a hundredth of it in reserve and a twentieth as the soft limit, on
 // large ones 256 MiB and 2 GiB, unless they were given. The soft limit is never below the reserve.
-func (l RoomLimits) on(total int64) RoomLimits {
+func (l Limits) on(total int64) Limits {
 	if l.Reserve < 0 {
 		l.Reserve = min(total/100, mostReserve)
 	}
@@ -73,10 +73,10 @@ const (
 	longestThrottle = 5 * time.Second
 )
 
-// ladder decides what is done about a volume that fills: a pure state machine over samples of how much of it is free.
-type ladder struct {
-	limits RoomLimits // in force, for the volume's size
-	level  RoomLevel
+// policy decides what is done about a volume that fills: a pure state machine over samples of how much of it is free.
+type policy struct {
+	limits Limits // in force, for the volume's size
+	level  Level
 	// wanted is the size of the largest write that the reserve has refused since it was entered: it is left when there
 	// is room for that.
 	wanted int64
@@ -90,7 +90,7 @@ type roomSample struct {
 }
 
 // observe takes a sample, whose time must not lie before the last one's, and says whether the level has changed.
-func (l *ladder) observe(at time.Time, limits RoomLimits, total, free int64) (changed bool) {
+func (l *policy) observe(at time.Time, limits Limits, total, free int64) (changed bool) {
 	l.limits = limits.on(total)
 	l.newest = roomSample{at, free}
 	if n := len(l.past); n == 0 || at.Sub(l.past[n-1].at) >= forecastStep {
@@ -103,47 +103,47 @@ func (l *ladder) observe(at time.Time, limits RoomLimits, total, free int64) (ch
 }
 
 // settle sets the level for so many free bytes. A level that was entered at a limit is left a little above it.
-func (l *ladder) settle(free int64) (changed bool) {
+func (l *policy) settle(free int64) (changed bool) {
 	before := l.level
-	above := func(level RoomLevel, limit, margin int64) bool {
+	above := func(level Level, limit, margin int64) bool {
 		if before >= level {
 			limit += margin
 		}
 		return free > limit
 	}
 	switch {
-	case l.limits.Reserve > 0 && !above(RoomReserve, l.limits.Reserve, max(l.wanted, l.limits.Reserve/4)):
-		l.level = RoomReserve
-	case l.limits.Soft > 0 && !above(RoomSoft, l.limits.Soft, l.limits.Soft/10):
-		l.level = RoomSoft
+	case l.limits.Reserve > 0 && !above(Reserve, l.limits.Reserve, max(l.wanted, l.limits.Reserve/4)):
+		l.level = Reserve
+	case l.limits.Soft > 0 && !above(SoftLimit, l.limits.Soft, l.limits.Soft/10):
+		l.level = SoftLimit
 	default:
-		l.level = RoomPlenty
+		l.level = Plenty
 		near := forecastNear
-		if before == RoomFilling {
+		if before == Filling {
 			near = forecastFar
 		}
 		if left, ok := l.timeLeft(); ok && left < near {
-			l.level = RoomFilling
+			l.level = Filling
 		}
 	}
-	if l.level != RoomReserve {
+	if l.level != Reserve {
 		l.wanted = 0
 	}
 	return l.level != before
 }
 
 // refuses says whether a client's write of n bytes must be refused with so many free: it would take of the reserve.
-func (l *ladder) refuses(n, free int64) bool {
-	if l.limits.Reserve <= 0 || l.level != RoomReserve && free-n >= l.limits.Reserve {
+func (l *policy) refuses(n, free int64) bool {
+	if l.limits.Reserve <= 0 || l.level != Reserve && free-n >= l.limits.Reserve {
 		return false
 	}
-	l.level, l.wanted = RoomReserve, max(l.wanted, n)
+	l.level, l.wanted = Reserve, max(l.wanted, n)
 	return true
 }
 
 // pace is how many bytes per second the volume has lost over the stretch that is looked back on, negative when it has
 // won some; ok is false while the stretch is too short to tell.
-func (l *ladder) pace() (perSecond float64, ok bool) {
+func (l *policy) pace() (perSecond float64, ok bool) {
 	if len(l.past) == 0 {
 		return 0, false
 	}
@@ -156,7 +156,7 @@ func (l *ladder) pace() (perSecond float64, ok bool) {
 
 // timeLeft is when clients' writes will be refused at the present pace. It is not known when the volume does not fill,
 // or so slowly that what has been seen of it does not tell.
-func (l *ladder) timeLeft() (left time.Duration, ok bool) {
+func (l *policy) timeLeft() (left time.Duration, ok bool) {
 	pace, ok := l.pace()
 	if !ok || pace <= 0 {
 		return 0, false
@@ -169,8 +169,8 @@ func (l *ladder) timeLeft() (left time.Duration, ok bool) {
 }
 
 // rate is how many bytes per second producers get with so many bytes free; ok is false when they get what they want.
-func (l *ladder) rate(free int64) (perSecond float64, ok bool) {
-	if l.level < RoomSoft {
+func (l *policy) rate(free int64) (perSecond float64, ok bool) {
+	if l.level < SoftLimit {
 		return 0, false
 	}
 	return max(float64(free-l.limits.Reserve)/slowingTime.Seconds(), slowestRate), true
@@ -181,8 +181,8 @@ const leastSlack = 1 << 20
 
 // slack is how many bytes may be written before the volume should be looked at again: half of what lies above the next
 // limit, since a write takes more of a volume than its bytes: indexes, snapshots, ends of blocks.
-func (l *ladder) slack(free int64) int64 {
-	if l.level >= RoomSoft {
+func (l *policy) slack(free int64) int64 {
+	if l.level >= SoftLimit {
 		return 0
 	}
 	above := max(0, free-max(l.limits.Soft, l.limits.Reserve))
@@ -200,16 +200,16 @@ func (p *pacer) took(n int64, perSecond float64, now time.Time) time.Duration {
 	return p.bucket.Delay()
 }
 
-// NoRoomError says that a client's write was refused because the free space of its log directory is down to the
+// FullError says that a client's write was refused because the free space of its log directory is down to the
 // reserve. It is a full disk to IsFull: writes come back by themselves when there is room.
-type NoRoomError struct {
+type FullError struct {
 	// Usable is what the volume has left, in bytes, and Reserve what is kept of that.
 	Usable, Reserve int64
 }
 
-func (e *NoRoomError) Error() string {
+func (e *FullError) Error() string {
 	return fmt.Sprintf("the disk is full: %d bytes are free and %d are kept in reserve (log.dir.reserve.bytes); writes go on by themselves when there is room", e.Usable, e.Reserve)
 }
 
 // Is makes it a full disk.
-func (e *NoRoomError) Is(target error) bool { return target == syscall.ENOSPC }
+func (e *FullError) Is(target error) bool { return target == syscall.ENOSPC }

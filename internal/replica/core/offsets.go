@@ -1,4 +1,4 @@
-package replica
+package core
 
 import "github.com/stelelog/stele/internal/epoch"
 
@@ -46,7 +46,7 @@ type TimestampAndOffset struct {
 	Epoch     int32
 }
 
-var noTimestampAndOffset = TimestampAndOffset{Offset: NoOffset, Timestamp: -1, Epoch: NoEpoch}
+var NoTimestampAndOffset = TimestampAndOffset{Offset: NoOffset, Timestamp: -1, Epoch: NoEpoch}
 
 // OffsetSource is what a lookup needs to know of a partition's log.
 type OffsetSource struct {
@@ -68,7 +68,7 @@ type OffsetSource struct {
 // consumer that could be smaller than one given by the leader before is ErrOffsetNotAvailable.
 func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, error) {
 	if err := r.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, q.ReplicaID != DebugConsumerID && q.ReplicaID != FutureReplicaID); err != nil {
-		return noTimestampAndOffset, err
+		return NoTimestampAndOffset, err
 	}
 	lastFetchable := src.End
 	lagging := false
@@ -80,12 +80,12 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 		}
 	}
 
-	found, ok := noTimestampAndOffset, false
+	found, ok := NoTimestampAndOffset, false
 	var err error
 	switch q.Timestamp {
 	case LatestTimestamp:
 		if lagging {
-			return noTimestampAndOffset, ErrOffsetNotAvailable
+			return NoTimestampAndOffset, ErrOffsetNotAvailable
 		}
 		if q.ReplicaID == FutureReplicaID && r.Kind != RoleLeader {
 			// A follower that has no record of the reign yet ends in an older epoch, and so does its copy.
@@ -105,26 +105,26 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 			offset = src.earliestPendingUpload()
 		}
 		if offset == NoOffset {
-			return noTimestampAndOffset, nil
+			return NoTimestampAndOffset, nil
 		}
 		found, ok = src.special(offset), true
 	case MaxTimestamp:
 		found, ok, err = src.ForMaxTimestamp()
 	default:
 		if q.Timestamp < 0 {
-			return noTimestampAndOffset, ErrUnsupportedTimestamp
+			return NoTimestampAndOffset, ErrUnsupportedTimestamp
 		}
 		found, ok, err = src.ForTime(q.Timestamp)
 	}
 	switch {
 	case err != nil:
-		return noTimestampAndOffset, err
+		return NoTimestampAndOffset, err
 	case ok && found.Offset < lastFetchable:
 		return found, nil
 	case lagging:
-		return noTimestampAndOffset, ErrOffsetNotAvailable
+		return NoTimestampAndOffset, ErrOffsetNotAvailable
 	default:
-		return noTimestampAndOffset, nil
+		return NoTimestampAndOffset, nil
 	}
 }
 

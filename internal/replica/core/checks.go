@@ -1,4 +1,4 @@
-package replica
+package core
 
 import (
 	"slices"
@@ -15,7 +15,7 @@ const (
 	ReadCommitted   Isolation = 1 // up to the last stable offset
 )
 
-func (r *Role) notLeader() error {
+func (r *Role) NotLeader() error {
 	return &NotLeaderOrFollowerError{Topic: r.Topic, Partition: r.Partition, Current: r.Current()}
 }
 
@@ -41,7 +41,7 @@ func (r *Role) Check(requested int32, given, leaderRequired bool) error {
 		return err
 	}
 	if leaderRequired && r.Kind != RoleLeader || r.Kind == RoleNone {
-		return r.notLeader()
+		return r.NotLeader()
 	}
 	return nil
 }
@@ -57,16 +57,16 @@ type FetchQuery struct {
 	MayReadFollower bool
 }
 
-// fromFollower says whether a broker that replicates this partition asks.
-func (q *FetchQuery) fromFollower() bool { return q.ReplicaID >= 0 }
+// FromFollower says whether a broker that replicates this partition asks.
+func (q *FetchQuery) FromFollower() bool { return q.ReplicaID >= 0 }
 
-// isReplica says whether the fetcher copies the log, here or elsewhere.
-func (q *FetchQuery) isReplica() bool { return q.ReplicaID >= 0 || q.ReplicaID == FutureReplicaID }
+// IsReplica says whether the fetcher copies the log, here or elsewhere.
+func (q *FetchQuery) IsReplica() bool { return q.ReplicaID >= 0 || q.ReplicaID == FutureReplicaID }
 
 // Bound is the exclusive bound of what the fetcher may read: the log end for a replica, else by isolation.
 func (q *FetchQuery) Bound(pos Positions) int64 {
 	switch {
-	case q.isReplica() || mutantReadsAboveWatermark:
+	case q.IsReplica() || mutantReadsAboveWatermark:
 		return pos.End
 	case q.Isolation == ReadCommitted:
 		return pos.LastStable
@@ -92,16 +92,16 @@ type FetchDecision struct {
 // CheckFetchRole is the first half of a Fetch's checks: epoch, role, and that a follower is one of ours.
 func (r *Role) CheckFetchRole(q FetchQuery) error {
 	given := q.CurrentLeaderEpoch >= 0
-	leaderRequired := q.fromFollower() || !q.MayReadFollower && q.ReplicaID != FutureReplicaID
+	leaderRequired := q.FromFollower() || !q.MayReadFollower && q.ReplicaID != FutureReplicaID
 	if err := r.Check(q.CurrentLeaderEpoch, given, leaderRequired); err != nil {
 		return err
 	}
-	if q.fromFollower() && !slices.Contains(r.Replicas, q.ReplicaID) {
+	if q.FromFollower() && !slices.Contains(r.Replicas, q.ReplicaID) {
 		// A replica that was just added may ask before this broker has heard of it.
 		if given {
 			return &UnknownLeaderEpochError{Topic: r.Topic, Partition: r.Partition, Requested: q.CurrentLeaderEpoch, Current: r.Current()}
 		}
-		return r.notLeader()
+		return r.NotLeader()
 	}
 	return nil
 }
@@ -122,7 +122,7 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 		return FetchDecision{}, r.outOfRange(q, pos, epochs)
 	}
 	if q.FetchOffset < pos.LocalLogStart {
-		if q.isReplica() {
+		if q.IsReplica() {
 			return FetchDecision{}, ErrOffsetMovedToTieredStorage
 		}
 		return FetchDecision{Remote: true, Bound: q.Bound(pos)}, nil

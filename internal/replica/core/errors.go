@@ -1,22 +1,8 @@
-package replica
+package core
 
 import (
 	"errors"
 	"fmt"
-
-	"github.com/stelelog/stele/internal/log"
-)
-
-// The log's errors that pass through this package, for callers that know the log only through it.
-type (
-	// StorageError: a disk could not do what was asked; with Offline set, the whole directory is out.
-	StorageError = log.StorageError
-	// CorruptLogError: this one log is unusable.
-	CorruptLogError = log.CorruptError
-	// UnexpectedOffsetError: the log does not end where AppendCoordinator's caller expected.
-	UnexpectedOffsetError = log.UnexpectedOffsetError
-	// LogOffsetOutOfRangeError: ReadLog was asked for an offset outside of the log.
-	LogOffsetOutOfRangeError = log.OffsetOutOfRangeError
 )
 
 // Errors of this package carry Kafka's names; the server alone turns them into protocol codes. Errors of
@@ -51,10 +37,6 @@ var (
 	ErrTxnUnverified = errors.New("unable to verify that the partition is part of the transaction: its coordinator is not available")
 	// ErrSeveralProducers: the transactional batches of one request are of more than one producer.
 	ErrSeveralProducers = errors.New("transactional records of more than one producer id or epoch in one request")
-	// ErrInvalidProducerEpoch and ErrInvalidTxnState are the log's, of batches of producers.
-	ErrInvalidProducerEpoch = log.ErrInvalidProducerEpoch
-	ErrInvalidTxnState      = log.ErrInvalidTxnState
-	errOffline              = errors.New("the directory is offline")
 	// ErrClosed: the manager has been closed.
 	ErrClosed = errors.New("replica manager is closed")
 )
@@ -173,3 +155,6 @@ func (e *OffsetOutOfRangeError) Error() string {
 
 // Is makes errors.Is(err, ErrOffsetOutOfRange) true.
 func (e *OffsetOutOfRangeError) Is(target error) bool { return target == ErrOffsetOutOfRange }
+
+// ErrLeaderFailed is matched by an error of a leader that says nothing about the follower's log: ask again later.
+var ErrLeaderFailed = errors.New("the leader failed")

@@ -1,4 +1,4 @@
-package log
+package diskspace
 
 import (
 	"os"
@@ -12,14 +12,14 @@ import (
 const BallastName = ".stele-reserve"
 
 const (
-	mostBallast = 1 << 20
-	// ballastSlice is how much of it is given up at a time.
-	ballastSlice = 128 << 10
+	MostBallast = 1 << 20
+	// BallastSlice is how much of it is given up at a time.
+	BallastSlice = 128 << 10
 )
 
 // tendBallast writes the ballast when there is room for it above the reserve. r.mu is held.
-func (r *room) tendBallast() {
-	size := min(mostBallast, r.ladder.limits.Reserve)
+func (r *Monitor) tendBallast() {
+	size := min(MostBallast, r.ladder.limits.Reserve)
 	if r.ballast || !r.known || size <= 0 || r.usable < r.ladder.limits.Reserve+2*size {
 		return
 	}
@@ -42,8 +42,8 @@ func Ballast(fsys vfs.FS, dir string) int64 {
 	return info.Size()
 }
 
-// releaseBallast gives up a slice of the ballast of a directory, and says whether there was any.
-func releaseBallast(fsys vfs.FS, dir string) bool {
+// ReleaseBallast gives up a slice of the ballast of a directory, and says whether there was any.
+func ReleaseBallast(fsys vfs.FS, dir string) bool {
 	name := filepath.Join(dir, BallastName)
 	f, err := fsys.OpenFile(name, os.O_RDWR, 0)
 	if err != nil {
@@ -51,28 +51,16 @@ func releaseBallast(fsys vfs.FS, dir string) bool {
 	}
 	defer f.Close()
 	size, err := f.Size()
-	if err != nil || size <= ballastSlice {
+	if err != nil || size <= BallastSlice {
 		return fsys.Remove(name) == nil
 	}
-	return f.Truncate(size-ballastSlice) == nil
+	return f.Truncate(size-BallastSlice) == nil
 }
 
-// ReleaseBallast gives up a slice of the ballast of the log directory at path, and says whether there was any. It is put
-// back when there is room.
-func (d *Dirs) ReleaseBallast(path string) bool {
-	ld, ok := d.dir(path)
-	if !ok {
-		return false
-	}
-	ld.room.mu.Lock()
-	defer ld.room.mu.Unlock()
-	ld.room.ballast = false
-	return releaseBallast(d.o.FS, path)
-}
-
-// releaseAtStart makes room for a start on a full disk.
-func (d *Dirs) releaseAtStart(ld *logDir) {
-	if _, usable, err := d.o.FS.Usage(ld.path); err == nil && usable < ballastSlice && releaseBallast(d.o.FS, ld.path) {
-		d.o.Logger.Warn("the disk is full: part of the reserve file is given up for the start", "dir", ld.path, "usableBytes", usable)
-	}
+// Release frees one slice of the reserve file and reports whether there was one.
+func (r *Monitor) Release() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ballast = false
+	return ReleaseBallast(r.fs, r.path)
 }

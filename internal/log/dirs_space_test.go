@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
 // fillingDirs are the log directories of a node whose volumes are as full as the test says.
-func fillingDirs(t *testing.T, limits RoomLimits, paths ...string) (*broker, *Dirs, *vfs.Fault) {
+func fillingDirs(t *testing.T, limits diskspace.Limits, paths ...string) (*broker, *Dirs, *vfs.Fault) {
 	t.Helper()
 	x := newBroker(t, paths...)
 	fault := vfs.NewFault(x.mem)
@@ -59,7 +61,7 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 // writes back by itself; the offsets have no gap.
 func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	t.Parallel()
-	x, d, fault := fillingDirs(t, RoomLimits{Soft: 0, Reserve: 10000}, "/a", "/b")
+	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
 	l, err := d.Create(TopicPartition{"t", 0}, topicID, Config{}, "/a", true)
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +73,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	mustAppend(t, l, AppendOptions{})
 	fault.SetUsage("/a", 1<<30, 12000)
 	x.now = x.now.Add(2 * time.Second)
-	d.WatchRoom(x.now)
+	d.CheckDiskSpace(x.now)
 	// 2000 bytes are above the reserve: no look at the volume is due, yet what was written since counts.
 	written := 0
 	for ; written < 10; written++ {
@@ -79,7 +81,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 			break
 		}
 	}
-	var no *NoRoomError
+	var no *diskspace.FullError
 	if !errors.As(err, &no) || !IsFull(err) || written < 1 || written > 3 {
 		t.Fatalf("after %d writes into 2000 bytes: %v", written, err)
 	}
@@ -99,15 +101,15 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	if len(d.Offline()) > 0 {
 		t.Error("offline:", d.Offline())
 	}
-	if !d.WatchRoom(x.now.Add(time.Second)) {
+	if !d.CheckDiskSpace(x.now.Add(time.Second)) {
 		t.Error("retention is not asked for")
 	}
 	if _, err := l.AppendAsLeader(batch(1, 5000, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Errorf("a larger write: %v", err)
 	}
 	fault.SetUsage("/a", 1<<30, 14000) // more than the margin, less than what was wanted
-	d.WatchRoom(x.now.Add(2 * time.Second))
-	if rooms := d.Room(); len(rooms) != 2 || rooms[0].Level != RoomReserve || rooms[0].Refused != 2 || rooms[1].Level != RoomPlenty {
+	d.CheckDiskSpace(x.now.Add(2 * time.Second))
+	if rooms := d.DiskSpace(); len(rooms) != 2 || rooms[0].Level != diskspace.Reserve || rooms[0].Refused != 2 || rooms[1].Level != diskspace.Plenty {
 		t.Errorf("%+v", rooms)
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
@@ -124,7 +126,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 // retention is asked for, and what waits for its deletion goes at once.
 func TestE072_soft_limit_slows_producers(t *testing.T) {
 	t.Parallel()
-	x, d, fault := fillingDirs(t, RoomLimits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
+	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	l, err := d.Create(TopicPartition{"t", 0}, topicID, Config{}, "", true)
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +145,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 1<<19)
 	x.now = x.now.Add(2 * time.Second)
-	if !d.WatchRoom(x.now) {
+	if !d.CheckDiskSpace(x.now) {
 		t.Error("retention is not asked for")
 	}
 	d.Housekeep(x.now)
@@ -168,16 +170,16 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 // A volume that does not say how full it is refuses nothing, and neither do limits of zero.
 func TestRoomUnknownAdmits(t *testing.T) {
 	t.Parallel()
-	x, d, fault := fillingDirs(t, RoomLimits{Soft: -1, Reserve: -1}, "/a", "/b")
+	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a", "/b")
 	fault.Add(vfs.Rule{Kind: vfs.OpStat, Name: "/a", Count: -1, Err: errors.New("no idea")})
 	fault.SetUsage("/b", 1<<30, 0)
 	for _, path := range []string{"/a", "/b"} {
 		if path == "/b" {
-			d.SetRoomLimits(RoomLimits{})
+			d.SetDiskLimits(diskspace.Limits{})
 		}
 		r, _ := d.dir(path)
 		for range 3 {
-			if wait, err := r.room.admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
+			if wait, err := r.room.Admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
 				t.Errorf("%s: %v %v", path, wait, err)
 			}
 		}
@@ -190,7 +192,7 @@ func TestRoomUnknownAdmits(t *testing.T) {
 // What grows is told by topic, fastest first, and a new level is one line.
 func TestGrowingTopicsAreTold(t *testing.T) {
 	t.Parallel()
-	x, d, fault := fillingDirs(t, RoomLimits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
+	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	fill := func(topic string, n int) {
 		l, err := d.Create(TopicPartition{topic, 0}, topicID, Config{}, "", true)
 		if err != nil {
@@ -203,7 +205,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	fill("idle", 20)
 	for range 2 {
 		x.now = x.now.Add(growthStretch)
-		d.WatchRoom(x.now)
+		d.CheckDiskSpace(x.now)
 	}
 	fill("slow", 1)
 	fill("fast", 10)
@@ -215,7 +217,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	x.now = x.now.Add(10 * time.Second)
 	for range 5 {
 		x.now = x.now.Add(time.Second)
-		d.WatchRoom(x.now)
+		d.CheckDiskSpace(x.now)
 	}
 	told := x.out.String()
 	if n := strings.Count(told, "log directory is full"); n != 1 || !strings.Contains(told, "growing=\"[fast slow]\"") {
@@ -229,9 +231,9 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 // The ballast is written where there is room, given up by a start on a full disk, and put back.
 func TestBallastMakesRoomForAStart(t *testing.T) {
 	t.Parallel()
-	x, d, fault := fillingDirs(t, RoomLimits{Soft: -1, Reserve: -1}, "/a")
-	d.WatchRoom(x.now)
-	if n := Ballast(x.mem, "/a"); n != mostBallast {
+	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a")
+	d.CheckDiskSpace(x.now)
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
 		t.Fatalf("ballast of %d bytes", n)
 	}
 	fault.SetUsage("/a", 1<<30, 0)
@@ -239,12 +241,12 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := x.options()
-	o.Limits = RoomLimits{Soft: -1, Reserve: -1}
+	o.Limits = diskspace.Limits{Soft: -1, Reserve: -1}
 	d, err := OpenDirs(o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := Ballast(x.mem, "/a"); n != mostBallast-ballastSlice {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast-diskspace.BallastSlice {
 		t.Errorf("%d bytes of ballast on a full disk", n)
 	}
 	for i := range 6 {
@@ -252,19 +254,28 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 			t.Errorf("slice %d not released", i)
 		}
 	}
-	d.WatchRoom(x.now.Add(time.Second))
-	if n := Ballast(x.mem, "/a"); n != ballastSlice {
+	d.CheckDiskSpace(x.now.Add(time.Second))
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.BallastSlice {
 		t.Errorf("%d bytes of ballast are left on a full disk", n)
 	}
-	if !d.ReleaseBallast("/a") || d.ReleaseBallast("/a") || Ballast(x.mem, "/a") != 0 {
+	if !d.ReleaseBallast("/a") || d.ReleaseBallast("/a") || diskspace.Ballast(x.mem, "/a") != 0 {
 		t.Error("the last slice, and none after it")
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
-	d.WatchRoom(x.now.Add(2 * time.Second))
-	if n := Ballast(x.mem, "/a"); n != mostBallast {
+	d.CheckDiskSpace(x.now.Add(2 * time.Second))
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
 		t.Errorf("%d bytes of ballast with room again", n)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
+		t.Error(err)
+	}
+}
+
+// A refusal for want of room is a full disk to whoever asks, and says what to do.
+func TestNoRoomIsAFullDisk(t *testing.T) {
+	t.Parallel()
+	var err error = &StorageError{Dir: "/d", Op: "append", Err: &diskspace.FullError{Usable: 1, Reserve: 2}}
+	if !IsFull(err) || !errors.Is(err, syscall.ENOSPC) {
 		t.Error(err)
 	}
 }

@@ -1,4 +1,4 @@
-package replica
+package core
 
 // PreferredReadReplica is the replica that a consumer in rack should read offset from (KIP-392): this leader when it is in
 // the rack, else the most caught up of the in-sync followers in it whose log is known to hold the offset. ok is false when

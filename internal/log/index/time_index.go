@@ -1,0 +1,105 @@
+package index
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sort"
+
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+const TimeEntrySize = 12
+
+// TimeEntry says that no record up to and including the batch whose last offset is base+rel is later than
+// timestamp.
+type TimeEntry struct {
+	Timestamp      int64
+	RelativeOffset int32
+}
+
+// Times finds the offset from which to look for a timestamp. Like the offset index it is a cache, kept in
+// memory or in its file.
+type Times struct {
+	Entries []TimeEntry
+	File    vfs.File
+	Count   int
+}
+
+func (x *Times) Len() int {
+	if x.File != nil {
+		return x.Count
+	}
+	return len(x.Entries)
+}
+
+func (x *Times) At(i int) (TimeEntry, error) {
+	if x.File == nil {
+		return x.Entries[i], nil
+	}
+	var b [TimeEntrySize]byte
+	if _, err := x.File.ReadAt(b[:], int64(i)*TimeEntrySize); err != nil {
+		return TimeEntry{}, err
+	}
+	return parseTimeEntry(b[:]), nil
+}
+
+// Lookup is the relative offset up to which all records are earlier than timestamp; 0 when none is known to be.
+func (x *Times) Lookup(timestamp int64) (int64, error) {
+	var failed error
+	i := sort.Search(x.Len(), func(i int) bool {
+		e, err := x.At(i)
+		if err != nil {
+			failed = err
+			return true
+		}
+		return e.Timestamp > timestamp
+	})
+	if failed != nil || i == 0 {
+		return 0, failed
+	}
+	e, err := x.At(i - 1)
+	return int64(e.RelativeOffset), err
+}
+
+func parseTimeEntry(b []byte) TimeEntry {
+	return TimeEntry{int64(binary.BigEndian.Uint64(b)), int32(binary.BigEndian.Uint32(b[8:]))}
+}
+
+func FormatTimeEntries(entries []TimeEntry) []byte {
+	b := make([]byte, 0, len(entries)*TimeEntrySize)
+	for _, e := range entries {
+		b = binary.BigEndian.AppendUint64(b, uint64(e.Timestamp))
+		b = binary.BigEndian.AppendUint32(b, uint32(e.RelativeOffset))
+	}
+	return b
+}
+
+// errZeroTail says that an index ends in zeros: what stood there is lost, or room was made for it.
+var errZeroTail = errors.New("zeros at the end")
+
+// ErrNoTimes says that the time index of a segment with batches has no entry.
+var ErrNoTimes = errors.New("is empty")
+
+// ParseTimeIndex reads a whole time index file. One that ends in zeros is an error: its last entry tells of the latest
+// record.
+func ParseTimeIndex(data []byte) ([]TimeEntry, error) {
+	if len(data)%TimeEntrySize != 0 {
+		return nil, fmt.Errorf("%d bytes are not a multiple of %d", len(data), TimeEntrySize)
+	}
+	if len(data) > 0 && parseTimeEntry(data[len(data)-TimeEntrySize:]) == (TimeEntry{}) {
+		return nil, errZeroTail
+	}
+	entries := make([]TimeEntry, 0, len(data)/TimeEntrySize)
+	last := TimeEntry{-1, 0}
+	for ; len(data) > 0; data = data[TimeEntrySize:] {
+		e := parseTimeEntry(data)
+		if e.Timestamp <= last.Timestamp || e.RelativeOffset < last.RelativeOffset {
+			return nil, fmt.Errorf("entry %d (%d at %d) does not follow (%d at %d)", len(entries), e.Timestamp, e.RelativeOffset,
+				last.Timestamp, last.RelativeOffset)
+		}
+		entries = append(entries, e)
+		last = e
+	}
+	return entries, nil
+}

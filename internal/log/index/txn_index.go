@@ -1,0 +1,53 @@
+package index
+
+import (
+	"encoding/binary"
+	"fmt"
+)
+
+const TxnEntrySize = 34
+
+// TxnEntry is one aborted transaction, in the segment that holds its marker.
+type TxnEntry struct {
+	ProducerID       int64
+	FirstOffset      int64
+	LastOffset       int64 // the marker's
+	LastStableOffset int64 // after the marker
+}
+
+func FormatTxnEntries(entries []TxnEntry) []byte {
+	b := make([]byte, 0, len(entries)*TxnEntrySize)
+	for _, e := range entries {
+		b = binary.BigEndian.AppendUint16(b, 0)
+		for _, v := range [...]int64{e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset} {
+			b = binary.BigEndian.AppendUint64(b, uint64(v))
+		}
+	}
+	return b
+}
+
+// ParseTxnIndex reads a whole transaction index of the segment at base. What only damage can leave is an error: a
+// part of an entry, transactions that end before they begin.
+func ParseTxnIndex(data []byte, base int64) ([]TxnEntry, error) {
+	if len(data)%TxnEntrySize != 0 {
+		return nil, fmt.Errorf("%d bytes are not a multiple of %d", len(data), TxnEntrySize)
+	}
+	entries := make([]TxnEntry, 0, len(data)/TxnEntrySize)
+	for last := base - 1; len(data) >= TxnEntrySize; data = data[TxnEntrySize:] {
+		if data[0] != 0 {
+			return nil, fmt.Errorf("entry %d has version %d", len(entries), binary.BigEndian.Uint16(data))
+		}
+		at := func(i int) int64 { return int64(binary.BigEndian.Uint64(data[2+8*i:])) }
+		e := TxnEntry{at(0), at(1), at(2), at(3)}
+		if e.LastOffset <= last {
+			return nil, fmt.Errorf("entry %d ends at %d, not above %d", len(entries), e.LastOffset, last)
+		}
+		// The marker follows the data, and what is open then began elsewhere.
+		if e.FirstOffset < 0 || e.FirstOffset >= e.LastOffset || e.ProducerID < 0 || e.LastStableOffset == e.LastOffset || e.LastStableOffset > e.LastOffset+1 {
+			return nil, fmt.Errorf("entry %d: producer %d from %d to %d, then stable to %d", len(entries), e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset)
+		}
+		last = e.LastOffset
+		entries = append(entries, e)
+	}
+	return entries, nil
+}

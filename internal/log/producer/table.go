@@ -1,0 +1,317 @@
+package producer
+
+import (
+	"math"
+	"sort"
+
+	"github.com/stelelog/stele/internal/log/index"
+	"github.com/stelelog/stele/internal/record"
+)
+
+// RememberedBatches is how many of a producer's last batches are recognised when they are sent again.
+const RememberedBatches = 5
+
+// BatchMetadata is what is remembered of a producer's batch. The sequences are -1 in what coordinators write in transactions.
+type BatchMetadata struct {
+	FirstSequence, LastSequence int32
+	OffsetDelta                 int32
+	LastOffset                  int64
+	Timestamp                   int64 // largest
+}
+
+func (m BatchMetadata) BaseOffset() int64 { return m.LastOffset - int64(m.OffsetDelta) }
+
+// State is one producer in one partition.
+type State struct {
+	Id               int64
+	Epoch            int16
+	CoordinatorEpoch int32 // -1: no marker seen
+	LastTimestamp    int64 // as records say; what the snapshot holds
+	LastSeen         int64 // the larger of lastTimestamp and the wall clock at append, ms
+	TxnFirstOffset   int64 // of the open transaction, -1: none
+	batches          [RememberedBatches]BatchMetadata
+	Count            int // of batches, oldest first
+}
+
+func (p *State) LastBatch() (BatchMetadata, bool) {
+	if p.Count == 0 {
+		return BatchMetadata{}, false
+	}
+	return p.batches[p.Count-1], true
+}
+
+func (p *State) Remember(m BatchMetadata) {
+	if p.Count == RememberedBatches {
+		copy(p.batches[:], p.batches[1:])
+		p.Count--
+	}
+	p.batches[p.Count] = m
+	p.Count++
+}
+
+// Duplicate finds the remembered batch with exactly these sequences.
+func (p *State) Duplicate(first, last int32) (BatchMetadata, bool) {
+	for i := p.Count - 1; i >= 0; i-- {
+		if m := p.batches[i]; m.FirstSequence == first && m.LastSequence == last {
+			return m, true
+		}
+	}
+	return BatchMetadata{}, false
+}
+
+// openTxn is an undecided transaction; closedTxn one whose marker is in the log but not below the high watermark.
+type openTxn struct{ ProducerID, First int64 }
+type closedTxn struct{ producerID, first, last int64 }
+
+// Table is the producer state of one partition. It belongs to the log's writer. The zero value is empty.
+type Table struct {
+	ByID         map[int64]*State
+	Open         []openTxn // by first offset
+	unreplicated []closedTxn
+}
+
+// FirstUnstable is the first offset of the earliest transaction that is undecided, or decided above the high
+// watermark.
+func (p *Table) FirstUnstable() (int64, bool) {
+	first, ok := int64(0), false
+	if len(p.Open) > 0 {
+		first, ok = p.Open[0].First, true
+	}
+	for _, t := range p.unreplicated {
+		if (!ok || t.first < first) && !mutantStableTooEarly {
+			first, ok = t.first, true
+		}
+	}
+	return first, ok
+}
+
+// SeenMarkers says whether any transaction has ended here.
+func (p *Table) SeenMarkers() bool {
+	for _, st := range p.ByID {
+		if st.CoordinatorEpoch >= 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// Replicated forgets decided transactions whose marker is below the high watermark.
+func (p *Table) Replicated(hw int64) {
+	if len(p.unreplicated) == 0 {
+		return
+	}
+	kept := p.unreplicated[:0]
+	for _, t := range p.unreplicated {
+		if t.last >= hw {
+			kept = append(kept, t)
+		}
+	}
+	p.unreplicated = kept
+}
+
+// CheckOptions describes the origin and the transaction verification (KIP-890) of a batch.
+type CheckOptions struct {
+	FromClient bool
+	// Unverified is set if verification is required and the coordinator has not confirmed the transaction.
+	Unverified bool
+	// GuardExpired is set if the transaction that was verified has ended since.
+	GuardExpired bool
+	// MaxFirstSequence is the lowest sequence awaiting verification, or math.MaxInt32. A batch must not overtake it.
+	MaxFirstSequence int32
+	// TxnV2 is set for transaction.version 2, in which a new producer must start at sequence 0.
+	TxnV2 bool
+}
+
+// Check returns an error if a leader must reject b, or the earlier batch if b is a duplicate.
+func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata, err error) {
+	st := p.ByID[b.ProducerID()]
+	e, first, last := b.ProducerEpoch(), b.BaseSequence(), b.LastSequence()
+	client := o.FromClient
+	if st != nil && client && st.Epoch == e {
+		if m, ok := st.Duplicate(first, last); ok {
+			return &m, nil
+		}
+	}
+	if st != nil && e < st.Epoch {
+		return nil, &InvalidProducerEpochError{b.ProducerID(), e, st.Epoch}
+	}
+	if !client && o.GuardExpired {
+		return nil, &InvalidTxnStateError{b.ProducerID(), "the transaction that was verified with its coordinator has ended"}
+	}
+	// Offsets that a coordinator appends are held to it too: their transaction may have ended since it was seen open.
+	inTxn := st != nil && st.TxnFirstOffset >= 0
+	if o.Unverified && b.IsTransactional() && !(inTxn && st.Epoch == e) {
+		return nil, &InvalidTxnStateError{b.ProducerID(), "transaction is not verified with its coordinator"}
+	}
+	if !client {
+		return nil, nil
+	}
+	if first > o.MaxFirstSequence {
+		return nil, &OutOfOrderSequenceError{b.ProducerID(), e, o.MaxFirstSequence, first, last}
+	}
+	if st == nil {
+		if first != 0 && o.TxnV2 {
+			return nil, &OutOfOrderSequenceError{b.ProducerID(), e, 0, first, last}
+		}
+		return nil, nil
+	}
+	if err := st.checkSequence(e, first, last); err != nil {
+		return nil, err
+	}
+	if inTxn && !b.IsTransactional() {
+		return nil, &InvalidTxnStateError{b.ProducerID(), "batch is not transactional inside a transaction"}
+	}
+	return nil, nil
+}
+
+func (p *State) checkSequence(e int16, first, last int32) error {
+	// Without a batch of this epoch, and after a bump, only 0 can come.
+	expected := int32(0)
+	if m, ok := p.LastBatch(); ok && e == p.Epoch {
+		expected = record.IncrementSequence(m.LastSequence, 1)
+	}
+	if first != expected {
+		return &OutOfOrderSequenceError{p.Id, e, expected, first, last}
+	}
+	return nil
+}
+
+// CheckMarker says whether the coordinator may write marker m. In transaction.version 2 (v2) it has a newer epoch than
+// the transaction it ends, unless it is sent again (KAFKA-19999), or there is no newer one.
+func (p *Table) CheckMarker(m record.EndTxnMarker, v2 bool) error {
+	st := p.ByID[m.ProducerID]
+	if st == nil {
+		st = &State{Epoch: -1, CoordinatorEpoch: -1, TxnFirstOffset: -1}
+	}
+	same := m.ProducerEpoch == st.Epoch
+	if m.ProducerEpoch < st.Epoch || v2 && same && st.TxnFirstOffset >= 0 && st.Epoch < math.MaxInt16 {
+		return &InvalidProducerEpochError{m.ProducerID, m.ProducerEpoch, st.Epoch}
+	}
+	if m.CoordinatorEpoch < st.CoordinatorEpoch {
+		return &CoordinatorFencedError{m.ProducerID, m.CoordinatorEpoch, st.CoordinatorEpoch}
+	}
+	return nil
+}
+
+func (p *Table) state(id int64, e int16) *State {
+	st := p.ByID[id]
+	if st == nil {
+		if p.ByID == nil {
+			p.ByID = map[int64]*State{}
+		}
+		st = &State{Id: id, Epoch: e, CoordinatorEpoch: -1, TxnFirstOffset: -1, LastTimestamp: record.NoTimestamp}
+		p.ByID[id] = st
+	}
+	return st
+}
+
+// Appended notes that b, with its offsets, is in the log. wallMs is the time of the append, or what stands for it in
+// recovery. When b ended a transaction by abort the answer is its index entry.
+func (p *Table) Appended(b record.Batch, wallMs int64) (aborted index.TxnEntry, ok bool) {
+	if !b.HasProducerID() {
+		return index.TxnEntry{}, false
+	}
+	if b.IsControl() {
+		m, isMarker, err := record.ParseEndTxnMarker(b)
+		if err != nil || !isMarker {
+			return index.TxnEntry{}, false
+		}
+		return p.ended(m, b.LastOffset(), b.MaxTimestamp(), wallMs)
+	}
+	st := p.state(b.ProducerID(), b.ProducerEpoch())
+	if st.Epoch != b.ProducerEpoch() {
+		st.Epoch, st.Count = b.ProducerEpoch(), 0
+	}
+	st.LastTimestamp = b.MaxTimestamp()
+	st.LastSeen = max(st.LastTimestamp, wallMs)
+	st.Remember(BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(), OffsetDelta: b.LastOffsetDelta(),
+		LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
+	if b.IsTransactional() && st.TxnFirstOffset < 0 {
+		st.TxnFirstOffset = b.BaseOffset()
+		p.addOpen(openTxn{st.Id, st.TxnFirstOffset})
+	}
+	return index.TxnEntry{}, false
+}
+
+func (p *Table) ended(m record.EndTxnMarker, offset, timestamp, wallMs int64) (aborted index.TxnEntry, ok bool) {
+	st := p.state(m.ProducerID, m.ProducerEpoch)
+	if st.Epoch != m.ProducerEpoch {
+		st.Epoch, st.Count = m.ProducerEpoch, 0
+	}
+	st.CoordinatorEpoch = m.CoordinatorEpoch
+	st.LastTimestamp = timestamp
+	st.LastSeen = max(timestamp, wallMs)
+	first := st.TxnFirstOffset
+	if first < 0 {
+		return index.TxnEntry{}, false
+	}
+	st.TxnFirstOffset = -1
+	p.removeOpen(first)
+	p.unreplicated = append(p.unreplicated, closedTxn{st.Id, first, offset})
+	if m.Commit {
+		return index.TxnEntry{}, false
+	}
+	stable := offset + 1
+	if len(p.Open) > 0 {
+		stable = p.Open[0].First
+	}
+	return index.TxnEntry{ProducerID: st.Id, FirstOffset: first, LastOffset: offset, LastStableOffset: stable}, true
+}
+
+func (p *Table) addOpen(t openTxn) {
+	i := sort.Search(len(p.Open), func(i int) bool { return p.Open[i].First > t.First })
+	p.Open = append(p.Open, openTxn{})
+	copy(p.Open[i+1:], p.Open[i:])
+	p.Open[i] = t
+}
+
+func (p *Table) removeOpen(first int64) {
+	i := sort.Search(len(p.Open), func(i int) bool { return p.Open[i].First >= first })
+	if i < len(p.Open) && p.Open[i].First == first {
+		p.Open = append(p.Open[:i], p.Open[i+1:]...)
+	}
+}
+
+// Expire forgets producers without an open transaction that have not been heard of for expirationMs.
+func (p *Table) Expire(nowMs, expirationMs int64) int {
+	n := 0
+	for id, st := range p.ByID {
+		if st.TxnFirstOffset < 0 && nowMs-st.LastSeen >= expirationMs {
+			delete(p.ByID, id)
+			n++
+		}
+	}
+	return n
+}
+
+// KeepBatches takes from the state before a cut or a move the batches that are still in the log. A snapshot has only each
+// producer's last one, and a follower that has just cut its log may be the next leader, to whom all five are sent again.
+func (p *Table) KeepBatches(before *Table) {
+	for id, st := range p.ByID {
+		last, ok := st.LastBatch()
+		old := before.ByID[id]
+		if !ok || old == nil || old.Epoch != st.Epoch {
+			continue
+		}
+		for i, m := range old.batches[:old.Count] {
+			if m.LastOffset == last.LastOffset && i >= st.Count {
+				st.batches, st.Count = old.batches, i+1
+			}
+		}
+	}
+}
+
+// ForgetDecided closes those transactions of known, which an older snapshot had open, that a newer one has not: the marker
+// that ended them was compacted away, with the data.
+func (p *Table) ForgetDecided(known []openTxn, newer *Table) {
+	for _, t := range known {
+		st := p.ByID[t.ProducerID]
+		if st == nil || st.TxnFirstOffset != t.First {
+			continue
+		}
+		if later := newer.ByID[t.ProducerID]; later == nil || later.TxnFirstOffset != t.First {
+			st.TxnFirstOffset = -1
+			p.removeOpen(t.First)
+		}
+	}
+}
