@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/backoff"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 const (
@@ -18,12 +18,6 @@ const (
 	assignmentBackoff     = 100 * time.Millisecond
 	assignmentBackoffMax  = 10 * time.Second
 )
-
-// replicaPlace is a replica of this broker.
-type replicaPlace struct {
-	topic     metadata.UUID
-	partition int32
-}
 
 // assignments tells the controller in which directory each replica is, where the
 // metadata say otherwise (KIP-858). The newest word about a replica counts; one
@@ -35,16 +29,16 @@ type assignments struct {
 	logger *slog.Logger
 
 	mu      sync.Mutex
-	pending map[replicaPlace]metadata.UUID
+	pending map[kafka.TopicIDPartition]kafka.UUID
 	wake    chan struct{}
 }
 
 func newAssignments(id int32, logger *slog.Logger) *assignments {
-	return &assignments{id: id, logger: logger, pending: map[replicaPlace]metadata.UUID{}, wake: make(chan struct{}, 1)}
+	return &assignments{id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1)}
 }
 
 // add notes that a replica is in dir. It does not block.
-func (a *assignments) add(place replicaPlace, dir metadata.UUID) {
+func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	a.pending[place] = dir
 	a.mu.Unlock()
@@ -55,10 +49,10 @@ func (a *assignments) add(place replicaPlace, dir metadata.UUID) {
 }
 
 // take copies the next request's worth of what is to be told.
-func (a *assignments) take() map[replicaPlace]metadata.UUID {
+func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	batch := map[replicaPlace]metadata.UUID{}
+	batch := map[kafka.TopicIDPartition]kafka.UUID{}
 	for place, dir := range a.pending {
 		if len(batch) == assignmentsPerRequest {
 			break
@@ -69,7 +63,7 @@ func (a *assignments) take() map[replicaPlace]metadata.UUID {
 }
 
 // settled drops what was told, unless something newer is known of it.
-func (a *assignments) settled(place replicaPlace, dir metadata.UUID) {
+func (a *assignments) settled(place kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.pending[place] == dir {
@@ -105,7 +99,7 @@ func (a *assignments) run(ctx context.Context) {
 }
 
 // send tells one batch, and says whether all of it is settled.
-func (a *assignments) send(ctx context.Context, batch map[replicaPlace]metadata.UUID) bool {
+func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition]kafka.UUID) bool {
 	resp, err := a.do(ctx, a.request(batch))
 	if err != nil {
 		return false
@@ -119,12 +113,12 @@ func (a *assignments) send(ctx context.Context, batch map[replicaPlace]metadata.
 	for _, dir := range answer.Directories {
 		for _, topic := range dir.Topics {
 			for _, p := range topic.Partitions {
-				place := replicaPlace{topic.TopicID, p.Partition}
+				place := kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: p.Partition}
 				switch err := kerr.ErrorForCode(p.ErrorCode); err {
 				case nil:
 				case kerr.UnknownTopicID, kerr.UnknownTopicOrPartition, kerr.NotLeaderForPartition:
 					// The replica is not this broker's any more: there is nothing left to tell.
-					a.logger.Info("place of a replica is of no interest any more", "topic_id", place.topic, "partition", place.partition, "cause", err)
+					a.logger.Info("place of a replica is of no interest any more", "topic_id", place.TopicID, "partition", place.Partition, "cause", err)
 				default:
 					all = false
 					continue
@@ -136,15 +130,15 @@ func (a *assignments) send(ctx context.Context, batch map[replicaPlace]metadata.
 	return all
 }
 
-func (a *assignments) request(batch map[replicaPlace]metadata.UUID) *kmsg.AssignReplicasToDirsRequest {
+func (a *assignments) request(batch map[kafka.TopicIDPartition]kafka.UUID) *kmsg.AssignReplicasToDirsRequest {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = a.id, a.epoch()
-	byDir := map[metadata.UUID]map[metadata.UUID][]int32{}
+	byDir := map[kafka.UUID]map[kafka.UUID][]int32{}
 	for place, dir := range batch {
 		if byDir[dir] == nil {
-			byDir[dir] = map[metadata.UUID][]int32{}
+			byDir[dir] = map[kafka.UUID][]int32{}
 		}
-		byDir[dir][place.topic] = append(byDir[dir][place.topic], place.partition)
+		byDir[dir][place.TopicID] = append(byDir[dir][place.TopicID], place.Partition)
 	}
 	for dir, topics := range byDir {
 		d := kmsg.NewAssignReplicasToDirsRequestDirectory()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -280,8 +281,8 @@ func (b *Broker) Controller(ctx context.Context, req kmsg.Request) (kmsg.Respons
 
 // ReportPlace tells the controller in which directory a replica of this broker is;
 // metadata.DirLost says that its log cannot be used. It does not block.
-func (b *Broker) ReportPlace(topic metadata.UUID, partition int32, dir metadata.UUID) {
-	b.places.add(replicaPlace{topic, partition}, dir)
+func (b *Broker) ReportPlace(topic kafka.UUID, partition int32, dir kafka.UUID) {
+	b.places.add(kafka.TopicIDPartition{TopicID: topic, Partition: partition}, dir)
 }
 
 // SetOfflineDirs reports the log directories that have failed since start.

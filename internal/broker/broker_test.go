@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -90,16 +91,16 @@ func version() metadata.Record {
 
 // unfenced is the registration of the broker that startBroker makes.
 func unfenced() metadata.Record {
-	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: metadata.UUID{1}, BrokerEpoch: 77}
+	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77}
 }
 
 // registered is the same as the controller first writes it.
 func registered() metadata.Record {
-	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: metadata.UUID{1}, BrokerEpoch: 77, Fenced: true}
+	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77, Fenced: true}
 }
 
 func topic(name string, id byte) metadata.Record {
-	return &metadata.TopicRecord{Name: name, TopicID: metadata.UUID{0: 1, 15: id}}
+	return &metadata.TopicRecord{Name: name, TopicID: kafka.UUID{0: 1, 15: id}}
 }
 
 // A broker becomes ready once it is registered, has published an image and is
@@ -164,7 +165,7 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
-	f.append(true, version(), &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: metadata.UUID{2}, BrokerEpoch: 5}, topic("old", 1))
+	f.append(true, version(), &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{2}, BrokerEpoch: 5}, topic("old", 1))
 	b, p := startBroker(t, f)
 	for began := time.Now(); b.life.applied() < 0; {
 		if time.Since(began) > 10*time.Second {
@@ -385,11 +386,11 @@ func TestPlacesOfReplicasAreTold(t *testing.T) {
 	b, _ := startBroker(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	one, two := metadata.UUID{15: 201}, metadata.UUID{15: 202}
+	one, two := kafka.UUID{15: 201}, kafka.UUID{15: 202}
 	for partition := range int32(3000) { // more than one request takes
-		b.ReportPlace(metadata.UUID{0: 7}, partition, one)
+		b.ReportPlace(kafka.UUID{0: 7}, partition, one)
 	}
-	b.ReportPlace(metadata.UUID{0: 7}, 5, two)
+	b.ReportPlace(kafka.UUID{0: 7}, 5, two)
 	if err := b.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -397,7 +398,7 @@ func TestPlacesOfReplicasAreTold(t *testing.T) {
 	for {
 		f.mu.Lock()
 		told, grown := len(f.places), f.grown
-		newest := f.places[replicaPlace{metadata.UUID{0: 7}, 5}]
+		newest := f.places[kafka.TopicIDPartition{TopicID: kafka.UUID{0: 7}, Partition: 5}]
 		f.mu.Unlock()
 		if told == 3000 {
 			if newest != two {

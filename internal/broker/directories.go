@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/metadata"
@@ -46,7 +47,7 @@ type DirectoryPlan struct {
 	NodeID      int32
 	MetadataDir string
 	// IDs are the directory ids by cleaned path (as log.Dirs names them), of new ones too.
-	IDs map[string]metadata.UUID
+	IDs map[string]kafka.UUID
 	// Failed are log directories that are unreadable or have no space to start, and why. The node goes on without them.
 	Failed map[string]error
 	fresh  []string
@@ -62,7 +63,7 @@ type DirectoryPlan struct {
 // meta.properties, and one of another cluster or node, are refused; so are a metadata directory that cannot be read, and
 // log directories if none can. One of several that cannot be read is noted as failed. clusterID is the configured one, "" for none.
 func PlanDirectories(fsys vfs.FS, dirs []string, metadataDir string, nodeID int32, clusterID string) (*DirectoryPlan, error) {
-	plan := &DirectoryPlan{ClusterID: clusterID, NodeID: nodeID, MetadataDir: filepath.Clean(metadataDir), IDs: map[string]metadata.UUID{}, Failed: map[string]error{}, v0: map[string]bool{}}
+	plan := &DirectoryPlan{ClusterID: clusterID, NodeID: nodeID, MetadataDir: filepath.Clean(metadataDir), IDs: map[string]kafka.UUID{}, Failed: map[string]error{}, v0: map[string]bool{}}
 	var all []string
 	for _, dir := range append(slices.Clone(dirs), metadataDir) {
 		if dir = filepath.Clean(dir); !slices.Contains(all, dir) {
@@ -70,7 +71,7 @@ func PlanDirectories(fsys vfs.FS, dirs []string, metadataDir string, nodeID int3
 		}
 	}
 	from := "cluster.id in the configuration"
-	seen := map[metadata.UUID]string{}
+	seen := map[kafka.UUID]string{}
 	for _, dir := range all {
 		file := filepath.Join(dir, metaPropertiesName)
 		text, err := vfs.ReadFile(fsys, file)
@@ -122,8 +123,8 @@ func PlanDirectories(fsys vfs.FS, dirs []string, metadataDir string, nodeID int3
 		}
 		id := props.DirectoryID
 		switch {
-		case id == metadata.ZeroUUID:
-			id = metadata.NewUUID(rand.Reader)
+		case id == kafka.ZeroUUID:
+			id = kafka.NewUUID(rand.Reader)
 			if voter, ok := quorum.StoredDirectoryID(fsys, dir); ok && dir == metadataDir {
 				id = voter
 			}
@@ -141,10 +142,10 @@ func PlanDirectories(fsys vfs.FS, dirs []string, metadataDir string, nodeID int3
 		return nil, err
 	}
 	for _, dir := range plan.fresh {
-		plan.IDs[dir] = metadata.NewUUID(rand.Reader)
+		plan.IDs[dir] = kafka.NewUUID(rand.Reader)
 	}
 	if plan.ClusterID == "" {
-		plan.ClusterID = metadata.NewUUID(rand.Reader).String()
+		plan.ClusterID = kafka.NewUUID(rand.Reader).String()
 	}
 	return plan, nil
 }
@@ -211,14 +212,14 @@ func emptyOrUnfinished(fsys vfs.FS, dir string) error {
 	if err != nil {
 		return &DirectoryError{Dir: dir, Reason: "cannot be read", Err: &unreadableError{err}}
 	}
-	if used := filepath.Join(dir, quorum.TopicName+"-0"); slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == filepath.Base(used) }) && everUsed(fsys, used) {
+	if used := filepath.Join(dir, kafka.MetadataTopic+"-0"); slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == filepath.Base(used) }) && everUsed(fsys, used) {
 		return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("it holds a metadata log but no %s: do not empty it, restore that file (%s)", metaPropertiesName, wholeMetaProperties)}
 	}
 	for _, entry := range entries {
 		name := entry.Name()
 		switch {
 		case slices.Contains(volumeEntries, name), leftByFormat(name):
-		case name == quorum.TopicName+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
+		case name == kafka.MetadataTopic+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
 		default:
 			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("it holds %s but no %s, so it is not Stele's or Kafka's: name another directory, or empty this one", name, metaPropertiesName)}
 		}
@@ -250,7 +251,7 @@ func (p *DirectoryPlan) Undo(fsys vfs.FS) {
 			case name == log.LockName: // held
 			case name == metaPropertiesName, leftByFormat(name):
 				_ = fsys.Remove(filepath.Join(dir, name))
-			case name == quorum.TopicName+"-0" && !everUsed(fsys, filepath.Join(dir, name)):
+			case name == kafka.MetadataTopic+"-0" && !everUsed(fsys, filepath.Join(dir, name)):
 				_ = fsys.RemoveAll(filepath.Join(dir, name))
 			}
 		}
@@ -292,7 +293,7 @@ func (p *DirectoryPlan) FormatsQuorum() bool { return slices.Contains(p.fresh, p
 // Carry formats what the plan says. It is called with the directories locked. format
 // writes the quorum's first state into the metadata directory, when that is new;
 // meta.properties comes last, so that a directory which has it is whole.
-func (p *DirectoryPlan) Carry(fsys vfs.FS, format func(dir string, id metadata.UUID) error) error {
+func (p *DirectoryPlan) Carry(fsys vfs.FS, format func(dir string, id kafka.UUID) error) error {
 	for _, dir := range p.fresh {
 		if err := fsys.MkdirAll(dir, 0o755); err != nil {
 			return &DirectoryError{Dir: dir, Reason: "cannot be created", Err: err}
@@ -300,7 +301,7 @@ func (p *DirectoryPlan) Carry(fsys vfs.FS, format func(dir string, id metadata.U
 		// A directory that goes with the power takes a voter's vote with it. The parent is not ours: it may not be readable.
 		_ = fsys.SyncDir(filepath.Dir(dir))
 		if dir == p.MetadataDir && format != nil {
-			if err := fsys.RemoveAll(filepath.Join(dir, quorum.TopicName+"-0")); err != nil {
+			if err := fsys.RemoveAll(filepath.Join(dir, kafka.MetadataTopic+"-0")); err != nil {
 				return &DirectoryError{Dir: dir, Reason: "cannot be formatted", Err: err}
 			}
 			if err := format(dir, p.IDs[dir]); err != nil {

@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -17,7 +17,7 @@ func TestPlanNamesDirectoriesCleaned(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(plan.IDs) != 2 || plan.MetadataDir != "stele-data" || plan.IDs["stele-data"] == metadata.ZeroUUID || plan.IDs["/var/lib/stele"] == metadata.ZeroUUID {
+	if len(plan.IDs) != 2 || plan.MetadataDir != "stele-data" || plan.IDs["stele-data"] == kafka.ZeroUUID || plan.IDs["/var/lib/stele"] == kafka.ZeroUUID {
 		t.Errorf("%+v", plan)
 	}
 	if !plan.FormatsQuorum() {

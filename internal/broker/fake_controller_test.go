@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
@@ -34,10 +35,10 @@ type fakeController struct {
 	heartbeatCode int16 // what heartbeats are answered
 	wantShutdown  bool
 	registrations int
-	refusePlaces  int                            // so many requests with places are refused
-	places        map[replicaPlace]metadata.UUID // what the broker told of its replicas
-	asked         []string                       // pieces of snapshots: end offset, epoch, position, under which leader epoch
-	onPiece       func(position int64)           // called, without the lock, before a piece is answered
+	refusePlaces  int                                   // so many requests with places are refused
+	places        map[kafka.TopicIDPartition]kafka.UUID // what the broker told of its replicas
+	asked         []string                              // pieces of snapshots: end offset, epoch, position, under which leader epoch
+	onPiece       func(position int64)                  // called, without the lock, before a piece is answered
 	conns         map[net.Conn]bool
 }
 
@@ -263,7 +264,7 @@ func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Resp
 		p.Bytes = f.snapshot[asked.Position:min(asked.Position+100, p.Size)] // pieces cut anywhere
 	}
 	topic := kmsg.NewFetchSnapshotResponseTopic()
-	topic.Topic = metadataTopic
+	topic.Topic = kafka.MetadataTopic
 	topic.Partitions = append(topic.Partitions, p)
 	resp.Topics = append(resp.Topics, topic)
 	return resp
@@ -288,9 +289,9 @@ func (f *fakeController) assign(req *kmsg.AssignReplicasToDirsRequest) kmsg.Resp
 				t.TopicID = topic.TopicID
 				for _, partition := range topic.Partitions {
 					if f.places == nil {
-						f.places = map[replicaPlace]metadata.UUID{}
+						f.places = map[kafka.TopicIDPartition]kafka.UUID{}
 					}
-					f.places[replicaPlace{topic.TopicID, partition.Partition}] = dir.ID
+					f.places[kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: partition.Partition}] = dir.ID
 					p := kmsg.NewAssignReplicasToDirsResponseDirectoryTopicPartition()
 					p.Partition = partition.Partition
 					t.Partitions = append(t.Partitions, p)

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -19,7 +19,7 @@ type inSyncChanges struct {
 	epoch func() int64
 
 	mu      sync.Mutex
-	pending map[replicaPlace]inSyncChange
+	pending map[kafka.TopicIDPartition]inSyncChange
 	wake    chan struct{}
 }
 
@@ -29,17 +29,17 @@ type inSyncChange struct {
 }
 
 func newInSyncChanges(id int32) *inSyncChanges {
-	return &inSyncChanges{id: id, pending: map[replicaPlace]inSyncChange{}, wake: make(chan struct{}, 1)}
+	return &inSyncChanges{id: id, pending: map[kafka.TopicIDPartition]inSyncChange{}, wake: make(chan struct{}, 1)}
 }
 
 // AlterPartition asks for a change and returns at once; done is called with the answer. It is what replica.Options wants.
-func (b *Broker) AlterPartition(topic metadata.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
-	b.inSync.add(replicaPlace{topic, change.Partition}, inSyncChange{change, done})
+func (b *Broker) AlterPartition(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, inSyncChange{change, done})
 }
 
 // add keeps the newest wish for a partition: there is one in flight at a time, so an older one was given up. Its retry may
 // come later all the same.
-func (c *inSyncChanges) add(place replicaPlace, change inSyncChange) {
+func (c *inSyncChanges) add(place kafka.TopicIDPartition, change inSyncChange) {
 	c.mu.Lock()
 	if queued, ok := c.pending[place]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
 		c.pending[place] = change
@@ -55,10 +55,10 @@ func (c *inSyncChanges) add(place replicaPlace, change inSyncChange) {
 const maxInSyncChanges = 1000
 
 // take is what the next request asks for; the rest goes in those after it.
-func (c *inSyncChanges) take() map[replicaPlace]inSyncChange {
+func (c *inSyncChanges) take() map[kafka.TopicIDPartition]inSyncChange {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	batch := map[replicaPlace]inSyncChange{}
+	batch := map[kafka.TopicIDPartition]inSyncChange{}
 	for place, change := range c.pending {
 		if len(batch) == maxInSyncChanges {
 			break
@@ -86,7 +86,7 @@ func (c *inSyncChanges) run(ctx context.Context) {
 const inSyncTimeout = 10 * time.Second
 
 // send asks for one batch and passes the answers on; of what is not in the answer nothing is known.
-func (c *inSyncChanges) send(ctx context.Context, batch map[replicaPlace]inSyncChange) {
+func (c *inSyncChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]inSyncChange) {
 	limited, cancel := context.WithTimeout(ctx, inSyncTimeout)
 	defer cancel()
 	resp, err := c.do(limited, c.request(batch))
@@ -97,7 +97,7 @@ func (c *inSyncChanges) send(ctx context.Context, batch map[replicaPlace]inSyncC
 		if answer := resp.(*kmsg.AlterPartitionResponse); answer.ErrorCode == 0 {
 			for _, topic := range answer.Topics {
 				for _, p := range topic.Partitions {
-					place := replicaPlace{topic.TopidID, p.Partition}
+					place := kafka.TopicIDPartition{TopicID: topic.TopidID, Partition: p.Partition}
 					if one, ok := batch[place]; ok {
 						delete(batch, place)
 						one.done(core.AlterOutcomeOf(p.ErrorCode), core.LeaderAndISR{
@@ -113,10 +113,10 @@ func (c *inSyncChanges) send(ctx context.Context, batch map[replicaPlace]inSyncC
 	}
 }
 
-func (c *inSyncChanges) request(batch map[replicaPlace]inSyncChange) *kmsg.AlterPartitionRequest {
+func (c *inSyncChanges) request(batch map[kafka.TopicIDPartition]inSyncChange) *kmsg.AlterPartitionRequest {
 	req := kmsg.NewPtrAlterPartitionRequest()
 	req.BrokerID, req.BrokerEpoch = c.id, c.epoch()
-	topics := map[metadata.UUID][]kmsg.AlterPartitionRequestTopicPartition{}
+	topics := map[kafka.UUID][]kmsg.AlterPartitionRequestTopicPartition{}
 	for place, one := range batch {
 		p := kmsg.NewAlterPartitionRequestTopicPartition()
 		p.Partition, p.LeaderEpoch, p.PartitionEpoch = one.change.Partition, one.change.LeaderEpoch, one.change.PartitionEpoch
@@ -126,7 +126,7 @@ func (c *inSyncChanges) request(batch map[replicaPlace]inSyncChange) *kmsg.Alter
 			p.NewEpochISR = append(p.NewEpochISR, member)
 			p.NewISR = append(p.NewISR, m.ID) // of a controller that does not know the epochs yet
 		}
-		topics[place.topic] = append(topics[place.topic], p)
+		topics[place.TopicID] = append(topics[place.TopicID], p)
 	}
 	for id, partitions := range topics {
 		t := kmsg.NewAlterPartitionRequestTopic()

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -32,7 +32,7 @@ func TestInSyncChangesGoInParts(t *testing.T) {
 	}
 	answered := 0
 	for i := range int32(all) {
-		c.add(replicaPlace{metadata.UUID{1}, i}, inSyncChange{core.AlterPartition{Partition: i}, func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
+		c.add(kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: i}, inSyncChange{core.AlterPartition{Partition: i}, func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
 			if answered++; outcome != core.AlterRetriable {
 				t.Errorf("outcome %v", outcome)
 			}
@@ -53,9 +53,9 @@ func TestALateRetryDisplacesNoChange(t *testing.T) {
 	t.Parallel()
 	c := newInSyncChanges(1)
 	for _, epoch := range []int32{3, 4, 3} {
-		c.add(replicaPlace{}, inSyncChange{change: core.AlterPartition{PartitionEpoch: epoch}})
+		c.add(kafka.TopicIDPartition{}, inSyncChange{change: core.AlterPartition{PartitionEpoch: epoch}})
 	}
-	if got := c.take()[replicaPlace{}].change; got.PartitionEpoch != 4 {
+	if got := c.take()[kafka.TopicIDPartition{}].change; got.PartitionEpoch != 4 {
 		t.Errorf("asked for %+v", got)
 	}
 }

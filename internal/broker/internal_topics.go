@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -13,9 +13,9 @@ import (
 // ReplicationSetting returns the name of the setting for an internal topic's replication factor, "" for other topics.
 func ReplicationSetting(topic string) string {
 	switch topic {
-	case coordinator.GroupTopic, ledger.Topic:
+	case kafka.GroupTopic, ledger.Topic:
 		return "offsets.topic.replication.factor"
-	case coordinator.TransactionTopic:
+	case kafka.TransactionTopic:
 		return "transaction.state.log.replication.factor"
 	}
 	return ""
@@ -58,7 +58,7 @@ func ReplicationRepair(c *config.Broker, topic string, replicas, brokers int) st
 	command := fmt.Sprintf("stele partition reassign plan %s --replication-factor %d --save %s && "+
 		"stele partition reassign execute %[3]s", topic, factor, file)
 	// A minimum that equals the replication factor would stop transactions at every restart.
-	if minISR := TransactionMinISR(c, factor); topic == coordinator.TransactionTopic && minISR < factor {
+	if minISR := TransactionMinISR(c, factor); topic == kafka.TransactionTopic && minISR < factor {
 		command += fmt.Sprintf(" && stele config set --topic %s min.insync.replicas=%d", topic, minISR)
 	}
 	return command

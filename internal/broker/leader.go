@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/wire"
@@ -46,13 +46,8 @@ type leaderEndpoint struct {
 	conn    *wire.Conn
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
-	told    map[followedKey]replica.FollowQuery
+	told    map[kafka.TopicIDPartition]replica.FollowQuery
 	room    []byte // holds the records of the last fetch, and then those of the next
-}
-
-type followedKey struct {
-	topic     metadata.UUID
-	partition int32
 }
 
 var errLeaderUnknown = errors.New("it is not registered, or has no listener for brokers")
@@ -178,9 +173,9 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	if l.epoch <= 0 {
 		l.epoch = 1
 	}
-	told := make(map[followedKey]replica.FollowQuery, len(asked))
+	told := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(asked))
 	for _, q := range asked {
-		key := followedKey{q.TopicID, q.Partition}
+		key := kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
 		told[key] = q
 		if before, ok := l.told[key]; ok && before == q {
 			continue
@@ -196,23 +191,23 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
-	var gone []followedKey
+	var gone []kafka.TopicIDPartition
 	for key := range l.told {
 		if _, ok := told[key]; !ok {
 			gone = append(gone, key)
 		}
 	}
-	slices.SortFunc(gone, func(a, b followedKey) int {
-		return cmp.Or(slices.Compare(a.topic[:], b.topic[:]), cmp.Compare(a.partition, b.partition))
+	slices.SortFunc(gone, func(a, b kafka.TopicIDPartition) int {
+		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, key := range gone {
-		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.topic) {
+		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.TopicID) {
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = l.told[key].Topic, key.topic
+			t.Topic, t.TopicID = l.told[key].Topic, key.TopicID
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		t := &req.ForgottenTopics[len(req.ForgottenTopics)-1]
-		t.Partitions = append(t.Partitions, key.partition)
+		t.Partitions = append(t.Partitions, key.Partition)
 	}
 	l.told = told
 	return req

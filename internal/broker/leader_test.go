@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica"
 )
 
@@ -14,7 +14,7 @@ import (
 func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 	t.Parallel()
 	l := &leaderEndpoint{broker: &Broker{life: newLifecycle(&Options{})}, id: 1}
-	q := replica.FollowQuery{Topic: "t", TopicID: metadata.UUID{1}, Partition: 3}
+	q := replica.FollowQuery{Topic: "t", TopicID: kafka.UUID{1}, Partition: 3}
 	ask := func(session, epoch int32, partitions int) {
 		t.Helper()
 		req := l.fetchRequest([]replica.FollowQuery{q})

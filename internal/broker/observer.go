@@ -14,12 +14,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
 )
 
 const (
-	metadataTopic    = "__cluster_metadata"
 	observerMaxWait  = 500 * time.Millisecond
 	observerMaxBytes = 1 << 20
 	observerBackoff  = 20 * time.Millisecond
@@ -281,7 +281,7 @@ func (o *observer) fetchRequest() *kmsg.FetchRequest {
 	partition.ReplicaDirectoryID = o.opts.MetadataDirID
 	partition.HighWatermark = o.state.highWatermark
 	topic := kmsg.NewFetchRequestTopic()
-	topic.Topic, topic.TopicID = metadataTopic, metadataTopicID
+	topic.Topic, topic.TopicID = kafka.MetadataTopic, metadataTopicID
 	topic.Partitions = append(topic.Partitions, partition)
 	req.Topics = append(req.Topics, topic)
 	return req
@@ -302,7 +302,7 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 		partition.SnapshotID.EndOffset, partition.SnapshotID.Epoch = endOffset, epoch
 		partition.Position = int64(len(snapshot))
 		topic := kmsg.NewFetchSnapshotRequestTopic()
-		topic.Topic = metadataTopic
+		topic.Topic = kafka.MetadataTopic
 		topic.Partitions = append(topic.Partitions, partition)
 		req.Topics = append(req.Topics, topic)
 

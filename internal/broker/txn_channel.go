@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
@@ -124,7 +125,7 @@ func anyConcurrent(answers []error) bool {
 func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) []error {
 	req := txn.AddRequest{ID: v.TransactionalID, ProducerID: v.ProducerID, ProducerEpoch: v.ProducerEpoch, Version: txn.Version2, VerifyOnly: !v.Add}
 	for _, p := range v.Partitions {
-		req.Partitions = append(req.Partitions, txn.TopicPartition{Topic: p.Topic, Partition: p.Partition})
+		req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
 	}
 	all := func(err error) []error {
 		answers := make([]error, len(req.Partitions))
@@ -169,7 +170,7 @@ func verifyError(err error) error {
 
 func (c *TxnChannel) coordinatorOf(transactionalID string) (int32, error) {
 	image := c.broker.Image()
-	topic, ok := image.Topic(coordinator.TransactionTopic)
+	topic, ok := image.Topic(kafka.TransactionTopic)
 	if !ok {
 		return -1, shard.ErrCoordinatorNotAvailable
 	}
@@ -308,7 +309,7 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 	if answer.ErrorCode != 0 {
 		return c.failed(addError(answer.ErrorCode))
 	}
-	codes := map[txn.TopicPartition]int16{}
+	codes := map[kafka.TopicPartition]int16{}
 	for i := range answer.Transactions {
 		t := &answer.Transactions[i]
 		if t.TransactionalID != c.req.ID {
@@ -316,7 +317,7 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 		}
 		for k := range t.Topics {
 			for _, p := range t.Topics[k].Partitions {
-				codes[txn.TopicPartition{Topic: t.Topics[k].Topic, Partition: p.Partition}] = p.ErrorCode
+				codes[kafka.TopicPartition{Topic: t.Topics[k].Topic, Partition: p.Partition}] = p.ErrorCode
 			}
 		}
 	}
@@ -399,14 +400,14 @@ func markerRequest(m coordinator.Marker) kmsg.WriteTxnMarkersRequestMarker {
 func markerOutcomes(markers []coordinator.Marker, answer *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
 	type place struct {
 		producerID int64
-		tp         txn.TopicPartition
+		tp         kafka.TopicPartition
 	}
 	codes := map[place]int16{}
 	for i := range answer.Markers {
 		m := &answer.Markers[i]
 		for k := range m.Topics {
 			for _, p := range m.Topics[k].Partitions {
-				codes[place{m.ProducerID, txn.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
+				codes[place{m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
 			}
 		}
 	}
@@ -466,7 +467,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 		marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: m.CoordinatorEpoch}
 		v2 := m.Version >= txn.Version2
 		for k, tp := range m.Partitions {
-			if tp.Topic == coordinator.GroupTopic {
+			if tp.Topic == kafka.GroupTopic {
 				waiting.Go(func() { errs[i][k] = c.o.Groups.CompleteTransaction(ctx, tp.Partition, marker, v2) })
 				continue
 			}

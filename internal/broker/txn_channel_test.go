@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica/core"
-	"github.com/stelelog/stele/internal/txn"
 )
 
 // Markers that nobody waits for any more are not written.
@@ -15,7 +15,7 @@ func TestAppendMarkersTooLate(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	markers := []coordinator.Marker{{Partitions: []txn.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}, {Partitions: []txn.TopicPartition{{Topic: coordinator.GroupTopic}}}}
+	markers := []coordinator.Marker{{Partitions: []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}, {Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic}}}}
 	got := (&TxnChannel{}).AppendMarkers(ctx, markers) // without replicas and groups it could write nothing
 	for i, m := range markers {
 		if len(got[i]) != len(m.Partitions) {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 func newCluster(e *env) *cobra.Command {
@@ -238,7 +239,7 @@ func countTopics(ctx context.Context, client *kgo.Client, view *clusterView) err
 func describeQuorum(ctx context.Context, client *kgo.Client, view *clusterView) error {
 	req := kmsg.NewPtrDescribeQuorumRequest()
 	topic := kmsg.NewDescribeQuorumRequestTopic()
-	topic.Topic = "__cluster_metadata"
+	topic.Topic = kafka.MetadataTopic
 	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 	req.Topics = append(req.Topics, topic)
 	resp, err := askOne(ctx, client, req)

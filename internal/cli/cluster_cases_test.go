@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -96,7 +96,7 @@ func TestM056_voters(t *testing.T) {
 	tr.start(11)
 	leader := tr.leader()
 	follower := leader%3 + 1
-	dir := metadata.NewUUID(bytes.NewReader(bytes.Repeat([]byte{7}, 16)))
+	dir := kafka.NewUUID(bytes.NewReader(bytes.Repeat([]byte{7}, 16)))
 	add := func(change func(*kmsg.AddRaftVoterRequest)) *kmsg.AddRaftVoterRequest {
 		req := kmsg.NewPtrAddRaftVoterRequest()
 		req.ClusterID, req.VoterID, req.VoterDirectoryID, req.TimeoutMillis = kmsg.StringPtr("trio"), 9, dir, 1000
@@ -104,7 +104,7 @@ func TestM056_voters(t *testing.T) {
 		change(req)
 		return req
 	}
-	remove := func(cluster string, id int32, dir metadata.UUID) *kmsg.RemoveRaftVoterRequest {
+	remove := func(cluster string, id int32, dir kafka.UUID) *kmsg.RemoveRaftVoterRequest {
 		req := kmsg.NewPtrRemoveRaftVoterRequest()
 		req.ClusterID, req.VoterID, req.VoterDirectoryID = &cluster, id, dir
 		return req
@@ -130,7 +130,7 @@ func TestM056_voters(t *testing.T) {
 	if nodes := describe().Nodes; len(nodes) != 3 || len(nodes[0].Listeners) != 1 || int(nodes[0].Listeners[0].Port) != tr.ports[int(nodes[0].NodeID)] {
 		t.Errorf("%+v", nodes)
 	}
-	own := metadata.UUID(voters[slices.IndexFunc(voters, func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool { return v.ReplicaID == 3 })].ReplicaDirectoryID)
+	own := kafka.UUID(voters[slices.IndexFunc(voters, func(v kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool { return v.ReplicaID == 3 })].ReplicaDirectoryID)
 	for _, c := range []struct {
 		what string
 		req  kmsg.Request
@@ -146,7 +146,7 @@ func TestM056_voters(t *testing.T) {
 		{"add, an old version", add(func(r *kmsg.AddRaftVoterRequest) { r.Version, r.VoterID = 0, 3 }), 126},
 		{"remove, another cluster", remove("other", 3, own), 104},
 		{"remove, no id", remove("trio", -1, own), 42},
-		{"remove, no directory", remove("trio", 3, metadata.UUID{}), 42},
+		{"remove, no directory", remove("trio", 3, kafka.UUID{}), 42},
 		{"remove, another directory", remove("trio", 3, dir), 127},
 		{"remove nobody", remove("trio", 9, dir), 127},
 	} {
@@ -265,9 +265,9 @@ func TestM029_log_directories_fail(t *testing.T) {
 	if r := runAt(addr, "", "topic", "create", "t", "--partitions", "6", "--replication-factor", "1"); r.status != 0 {
 		t.Fatal(r.err)
 	}
-	ids := map[string]metadata.UUID{first: properties(t, first).DirectoryID, second: properties(t, second).DirectoryID}
-	placed := func() map[metadata.UUID][]int32 {
-		found := map[metadata.UUID][]int32{}
+	ids := map[string]kafka.UUID{first: properties(t, first).DirectoryID, second: properties(t, second).DirectoryID}
+	placed := func() map[kafka.UUID][]int32 {
+		found := map[kafka.UUID][]int32{}
 		topic, _ := n.host.Committed().Topic("t")
 		for id, p := range topic.Partitions().All() {
 			where, _ := p.Directory(n.id)
@@ -302,7 +302,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 	until(t, "the registration has one directory", func() bool {
 		write(lost[0])
 		b, _ := n.host.Committed().Broker(n.id)
-		return slices.Equal(b.Directories, []metadata.UUID{ids[first]})
+		return slices.Equal(b.Directories, []kafka.UUID{ids[first]})
 	})
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("t")}}

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 type consumeOptions struct {
@@ -353,7 +354,7 @@ func (e *env) lookUp(ctx context.Context, cmd *cobra.Command, o *consumeOptions,
 				first = at.value
 			}
 			beyond, furthest = beyond && first > end.Offset, max(furthest, end.Offset)
-			progress.bounds(topicPartition{end.Topic, end.Partition}, max(first, start.Offset), end.Offset)
+			progress.bounds(kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}, max(first, start.Offset), end.Offset)
 		})
 		for _, partition := range o.partitions {
 			if problem == nil && !seen[partition] {

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/server"
@@ -71,7 +72,7 @@ func (n *node) staticVoters() ([]int32, error) {
 
 // formatQuorum prepares a new metadata directory: whole where this node is the only voter, else for formQuorum to
 // complete when the others have been heard of.
-func (n *node) formatQuorum(dir string, id metadata.UUID) error {
+func (n *node) formatQuorum(dir string, id kafka.UUID) error {
 	voters, err := n.staticVoters()
 	if err != nil {
 		return err
@@ -101,7 +102,7 @@ func (n *node) joinsDynamicQuorum() bool {
 	return !n.standalone && !static && (servers > 1 || servers == 1 && n.config.String("cluster.id") != "")
 }
 
-func (n *node) writeNoVoter(dir string, id metadata.UUID) error {
+func (n *node) writeNoVoter(dir string, id kafka.UUID) error {
 	return quorum.FormatNoVoter(quorum.FormatOptions{
 		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
 		Bootstrap: metadata.BootstrapRecords(n.newLevel),
@@ -140,7 +141,7 @@ func (n *node) awaitQuorum(ctx context.Context) error {
 	return nil
 }
 
-func (n *node) writeQuorum(dir string, id metadata.UUID, voters []quorum.Voter) error {
+func (n *node) writeQuorum(dir string, id kafka.UUID, voters []quorum.Voter) error {
 	return quorum.Format(quorum.FormatOptions{
 		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
 		Voters: voters, Bootstrap: metadata.BootstrapRecords(n.newLevel),

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -69,7 +70,7 @@ func shownCommit(c *group.OffsetCommitRecord) object {
 	}
 	return append(out, member{"Value", object{
 		{"Offset", c.Value.Offset}, {"LeaderEpoch", c.Value.LeaderEpoch}, {"Metadata", c.Value.Metadata}, {"CommitTimestamp", c.Value.CommitTimestamp},
-		{"ExpireTimestamp", c.Value.ExpireTimestamp}, {"TopicID", metadata.UUID(c.Value.TopicID)},
+		{"ExpireTimestamp", c.Value.ExpireTimestamp}, {"TopicID", kafka.UUID(c.Value.TopicID)},
 	}})
 }
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -102,7 +103,7 @@ func TestM003_directory_ids(t *testing.T) {
 	dir := t.TempDir()
 	format(t, dir)
 	first := properties(t, dir)
-	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 || first.DirectoryID == metadata.ZeroUUID {
+	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 || first.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v", first)
 	}
 	format(t, dir)
@@ -154,7 +155,7 @@ func TestM003_new_directory_id(t *testing.T) {
 	first := properties(t, second)
 	edit(t, second, `^directory\.id=.*\n?`, "")
 	format(t, dir, dirs)
-	if again := properties(t, second); again.DirectoryID == metadata.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
+	if again := properties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }

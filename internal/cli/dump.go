@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
@@ -177,7 +178,7 @@ func (d *dumper) offsets(path string, data []byte) error {
 	if err != nil {
 		return d.broken(path, "%v", err)
 	}
-	partitions := slices.SortedFunc(maps.Keys(positions), func(a, b log.TopicPartition) int {
+	partitions := slices.SortedFunc(maps.Keys(positions), func(a, b kafka.TopicPartition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, tp := range partitions {
@@ -197,7 +198,7 @@ func (d *dumper) metaProperties(path string, data []byte) error {
 	if m.NodeID != nil {
 		node = int64(*m.NodeID)
 	}
-	if m.DirectoryID != metadata.ZeroUUID {
+	if m.DirectoryID != kafka.ZeroUUID {
 		directory = m.DirectoryID.String()
 	}
 	return d.line(path, "metaProperties", fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, orNone(m.ClusterID), orDash(node), orNone(directory)),

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -89,7 +90,7 @@ first reader has created. They can be read with a full disk and without a contro
 func (o eventsOptions) leavesOut(e *ledger.Event) bool {
 	return len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind)) ||
 		o.topic != "" && e.Topic != o.topic ||
-		o.partition >= 0 && !concerns(e, topicPartition{o.topic, o.partition}) ||
+		o.partition >= 0 && !concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition}) ||
 		o.group != "" && e.Group != o.group ||
 		o.node >= 0 && e.Node != o.node ||
 		o.since > 0 && time.Since(e.Time) > o.since ||
@@ -98,7 +99,7 @@ func (o eventsOptions) leavesOut(e *ledger.Event) bool {
 }
 
 // concerns says whether an event is about a partition, or about its whole topic.
-func concerns(e *ledger.Event, at topicPartition) bool {
+func concerns(e *ledger.Event, at kafka.TopicPartition) bool {
 	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
 }
 
@@ -208,7 +209,7 @@ func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger
 }
 
 // eventsOfLog are the events of a partition since its topic was last deleted: earlier offsets are another log's.
-func eventsOfLog(events []*ledger.Event, at topicPartition) []*ledger.Event {
+func eventsOfLog(events []*ledger.Event, at kafka.TopicPartition) []*ledger.Event {
 	of := []*ledger.Event{}
 	for _, e := range events {
 		if concerns(e, at) {

@@ -158,7 +158,7 @@ func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.P
 
 // readTopic returns what is new in the topic; with an error, as far as it came.
 func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
-	at := topicIDPartition{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
+	at := partitionLeader{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
 	if at.leader < 0 {
 		return nil, kerr.LeaderNotAvailable
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -189,7 +190,7 @@ func explain(ctx context.Context, client *kgo.Client, group string, events []*le
 		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
 	}
 	committed.Each(func(o kadm.OffsetResponse) {
-		x.Partitions = append(x.Partitions, newPartitionExplanation(topicPartition{o.Topic, o.Partition}, o.At, o.LeaderEpoch, o.Metadata))
+		x.Partitions = append(x.Partitions, newPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch, o.Metadata))
 	})
 	for at := range owner {
 		if _, ok := committed.Lookup(at.Topic, at.Partition); !ok {
@@ -205,13 +206,13 @@ func explain(ctx context.Context, client *kgo.Client, group string, events []*le
 	})
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
-		p.MemberID = owner[topicPartition{p.Topic, p.Partition}]
+		p.MemberID = owner[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 	}
 	x.consult(events, now.Add(-since))
 	return x, x.lookAtLogs(ctx, client, now)
 }
 
-func newPartitionExplanation(at topicPartition, offset int64, epoch int32, metadata string) partitionExplanation {
+func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32, metadata string) partitionExplanation {
 	return partitionExplanation{
 		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset, CommittedEpoch: epoch, Metadata: metadata,
 		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, EpochAnswered: -1, EpochEnd: -1, Lag: -1, StableLag: -1, OpenTransactionFrom: -1, OpenProducer: -1,
@@ -220,9 +221,9 @@ func newPartitionExplanation(at topicPartition, offset int64, epoch int32, metad
 }
 
 // membersOf describes a group of either protocol, and says whose each partition is.
-func membersOf(ctx context.Context, admin *kadm.Client, what, group string) (explanation, map[topicPartition]string, error) {
+func membersOf(ctx context.Context, admin *kadm.Client, what, group string) (explanation, map[kafka.TopicPartition]string, error) {
 	x := explanation{Group: group, Members: []groupMemberView{}, Partitions: []partitionExplanation{}}
-	owner := map[topicPartition]string{}
+	owner := map[kafka.TopicPartition]string{}
 	described, err := admin.DescribeGroups(ctx, group)
 	if err != nil {
 		return x, owner, failed(what, err)
@@ -253,7 +254,7 @@ func membersOf(ctx context.Context, admin *kadm.Client, what, group string) (exp
 	for _, m := range x.Members {
 		for topic, partitions := range m.Assigned {
 			for _, p := range partitions {
-				owner[topicPartition{topic, p}] = m.MemberID
+				owner[kafka.TopicPartition{Topic: topic, Partition: p}] = m.MemberID
 			}
 		}
 	}
@@ -346,7 +347,7 @@ func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now ti
 			}
 		}
 		reads.Go(func() error {
-			at := topicIDPartition{details[p.Topic].ID, p.Topic, p.Partition, p.Leader}
+			at := partitionLeader{details[p.Topic].ID, p.Topic, p.Partition, p.Leader}
 			if p.LogStart >= 0 && p.LogStart < p.HighWatermark {
 				p.LogStartTime = at.timeOf(ctx, client, p.LogStart)
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -24,12 +25,12 @@ const (
 
 // addRemoved adds the partitions whose committed offsets were removed: without them an expired group is no group at all.
 func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {
-	listed, gone := map[topicPartition]bool{}, len(x.Partitions) == 0
+	listed, gone := map[kafka.TopicPartition]bool{}, len(x.Partitions) == 0
 	for _, p := range x.Partitions {
-		listed[topicPartition{p.Topic, p.Partition}] = true
+		listed[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = true
 	}
 	for _, e := range events {
-		if at := (topicPartition{e.Topic, e.Partition}); e.Kind == ledger.OffsetRemoved && e.Group == x.Group && !listed[at] && (gone || e.Time.After(since)) {
+		if at := (kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}); e.Kind == ledger.OffsetRemoved && e.Group == x.Group && !listed[at] && (gone || e.Time.After(since)) {
 			x.Partitions, listed[at] = append(x.Partitions, newPartitionExplanation(at, -1, -1, "")), true
 		}
 	}
@@ -37,18 +38,18 @@ func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {
 
 // consult picks the events that bear on the group. Those before since count only as causes of how a partition stands.
 func (x *explanation) consult(events []*ledger.Event, since time.Time) {
-	clients, read := map[string]bool{}, map[topicPartition]bool{}
+	clients, read := map[string]bool{}, map[kafka.TopicPartition]bool{}
 	for _, m := range x.Members {
 		clients[ledger.Client(m.ClientID, m.Host)] = true
 	}
 	for _, p := range x.Partitions {
-		read[topicPartition{p.Topic, p.Partition}], read[topicPartition{p.Topic, -1}] = true, true
+		read[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}], read[kafka.TopicPartition{Topic: p.Topic, Partition: -1}] = true, true
 	}
 	x.Events, x.Remarks = []*ledger.Event{}, []remark{}
 	byTopic := map[string][]*ledger.Event{}
 	for _, e := range events {
 		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange)
-		if e.Group != x.Group && (e.Group != "" || !ofNode && !read[topicPartition{e.Topic, e.Partition}]) {
+		if e.Group != x.Group && (e.Group != "" || !ofNode && !read[kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}]) {
 			continue
 		}
 		if e.Kind == ledger.MemberJoined {
@@ -61,7 +62,7 @@ func (x *explanation) consult(events []*ledger.Event, since time.Time) {
 	}
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
-		at := topicPartition{p.Topic, p.Partition}
+		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		p.events = eventsOfLog(byTopic[p.Topic], at)
 		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool { return e.Kind == ledger.OffsetRemoved && concerns(e, at) })
 		x.remarkOnJumps(p, clients)

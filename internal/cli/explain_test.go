@@ -11,6 +11,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // incident is a group made for one test, and what to make trouble with.
@@ -102,7 +104,7 @@ func TestExplainVerdicts(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	ago := func(d time.Duration) *time.Time { at := now.Add(-d); return &at }
 	well := func() partitionExplanation {
-		p := newPartitionExplanation(topicPartition{"t", 0}, 50, 3, "")
+		p := newPartitionExplanation(kafka.TopicPartition{Topic: "t", Partition: 0}, 50, 3, "")
 		p.Leader, p.LeaderEpoch, p.LogStart, p.HighWatermark, p.LastStableOffset = 1, 4, 0, 100, 100
 		p.EpochAnswered, p.EpochEnd, p.MemberID = 3, 80, "m"
 		p.LogStartTime, p.NextTime, p.LogEndTime = ago(100*time.Minute), ago(50*time.Minute), ago(time.Second)

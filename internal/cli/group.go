@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 func newGroup(e *env) *cobra.Command {
@@ -46,7 +46,7 @@ func newGroupList(e *env) *cobra.Command {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				req := kmsg.NewPtrListGroupsRequest()
 				req.StatesFilter = wanted
-				shards, missing, err := requestCoordinators(ctx, client, "list groups", coordinator.GroupTopic, req,
+				shards, missing, err := requestCoordinators(ctx, client, "list groups", kafka.GroupTopic, req,
 					func(resp kmsg.Response) int16 { return resp.(*kmsg.ListGroupsResponse).ErrorCode })
 				if err != nil {
 					return err
@@ -186,7 +186,7 @@ func (e *env) describeGroup(ctx context.Context, admin *kadm.Client, group strin
 		row := groupOffsetView{
 			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At, CommittedEpoch: offset.LeaderEpoch,
 			HighWatermark: -1, Lag: -1, Metadata: offset.Metadata,
-			MemberID: owner[topicPartition{Topic: offset.Topic, Partition: offset.Partition}],
+			MemberID: owner[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}],
 		}
 		if end, ok := ends.Lookup(offset.Topic, offset.Partition); ok && end.Err == nil {
 			row.HighWatermark = end.Offset
@@ -354,7 +354,7 @@ func (e *env) resetOffsets(ctx context.Context, admin *kadm.Client, group string
 	t := table{header: []string{"TOPIC", "PARTITION", "FROM", "TO", "EPOCH"}}
 	commit := kadm.Offsets{}
 	for _, end := range ends.Offsets().Sorted() {
-		at, ok := wanted[topicPartition{Topic: end.Topic, Partition: end.Partition}]
+		at, ok := wanted[kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}]
 		if !ok {
 			continue
 		}
@@ -394,7 +394,7 @@ type offsetTarget struct {
 
 // targetOffsets turns the wish into an offset per partition, clamped to what the
 // log holds.
-func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, committed kadm.OffsetResponses, starts, ends kadm.ListedOffsets) (map[topicPartition]offsetTarget, error) {
+func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, committed kadm.OffsetResponses, starts, ends kadm.ListedOffsets) (map[kafka.TopicPartition]offsetTarget, error) {
 	listed, shift, fixed := ends, int64(0), int64(-1)
 	relative := false
 	switch position, err := parsePosition(target.to, time.Now()); {
@@ -412,7 +412,7 @@ func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, 
 	case position.kind == fromShift:
 		relative, shift = true, position.value
 	}
-	wanted := map[topicPartition]offsetTarget{}
+	wanted := map[kafka.TopicPartition]offsetTarget{}
 	var problem error
 	ends.Each(func(end kadm.ListedOffset) {
 		start, _ := starts.Lookup(end.Topic, end.Partition)
@@ -421,7 +421,7 @@ func targetOffsets(ctx context.Context, admin *kadm.Client, target resetTarget, 
 			problem = failed("look up offsets of topic "+end.Topic, err)
 			return
 		}
-		key := topicPartition{Topic: end.Topic, Partition: end.Partition}
+		key := kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}
 		at := offsetTarget{Offset: end.Offset, LeaderEpoch: -1}
 		switch {
 		case relative:

@@ -8,7 +8,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 )
 
@@ -201,7 +201,7 @@ func (r *schemaReader) value(f *schemaField) any {
 	case schemaInt64:
 		return r.number(8, f.name)
 	case schemaUUID:
-		var id metadata.UUID
+		var id kafka.UUID
 		copy(id[:], r.take(len(id), f.name))
 		return id
 	case schemaString, schemaBytes:

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -20,7 +20,7 @@ func (n *node) warnOfTooFewReplicas(image *metadata.Image) {
 			brokers++
 		}
 	}
-	for _, name := range []string{coordinator.GroupTopic, coordinator.TransactionTopic, ledger.Topic} {
+	for _, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, ledger.Topic} {
 		topic, ok := image.Topic(name)
 		if !ok {
 			continue

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -23,7 +23,7 @@ var smallInternalTopics = []string{
 func awaitInternalTopics(t *testing.T, n *node, replicas int, txnMinISR string) {
 	t.Helper()
 	client := clientOf(t, n)
-	for kind, name := range []string{coordinator.GroupTopic, coordinator.TransactionTopic, ledger.Topic} {
+	for kind, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, ledger.Topic} {
 		until(t, fmt.Sprintf("%s has %d replicas", name, replicas), func() bool {
 			n.brokerAPI.CreateLedgerTopic()
 			req := &kmsg.FindCoordinatorRequest{CoordinatorType: int8(kind % 2), CoordinatorKeys: []string{"k"}}
@@ -33,7 +33,7 @@ func awaitInternalTopics(t *testing.T, n *node, replicas int, txnMinISR string) 
 		})
 	}
 	until(t, "min.insync.replicas is "+txnMinISR, func() bool {
-		topic := metadata.ConfigResource{Type: metadata.ResourceTopic, Name: coordinator.TransactionTopic}
+		topic := metadata.ConfigResource{Type: metadata.ResourceTopic, Name: kafka.TransactionTopic}
 		return n.broker.Image().Config(topic)["min.insync.replicas"] == txnMinISR
 	})
 }
@@ -97,7 +97,7 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 	down, group, offline := events.Leader, "", int32(0)
 	for i, name := range []string{"c", "a", "b"} { // these hash to partitions 0, 1 and 2
 		tr.ok("group", "reset-offsets", name, "--topic", "spread", "--to", "earliest", "--execute")
-		if p, _ := image.Partition(coordinator.GroupTopic, int32(i)); p.Leader != down {
+		if p, _ := image.Partition(kafka.GroupTopic, int32(i)); p.Leader != down {
 			group = name
 		}
 		if p, _ := image.Partition("spread", int32(i)); p.Leader == down {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/coordinator"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/telemetry"
@@ -344,7 +344,7 @@ func (n *node) collectTransactions(s telemetry.Sink) {
 }
 
 func (n *node) collectCoordinators(s telemetry.Sink) {
-	for topic, a := range map[string]coordinator.Activity{coordinator.GroupTopic: n.groups.Activity(), coordinator.TransactionTopic: n.txns.Activity()} {
+	for topic, a := range map[string]coordinator.Activity{kafka.GroupTopic: n.groups.Activity(), kafka.TransactionTopic: n.txns.Activity()} {
 		s.Value(metricShardsOut, float64(a.Loading), "topic", topic, "state", "loading")
 		s.Value(metricShardsOut, float64(a.Failed), "topic", topic, "state", "failed")
 		s.Value(metricShardQueue, float64(a.Queued), "topic", topic)
@@ -387,7 +387,7 @@ func (n *node) collectDirs(s telemetry.Sink) {
 	s.Value(metricFilesOpened, float64(files.Opened))
 	sizes := map[string]int64{}
 	for _, l := range n.dirs.Logs() {
-		if dir, ok := n.dirs.DirOf(log.TopicPartition{Topic: l.Topic(), Partition: l.Partition()}); ok {
+		if dir, ok := n.dirs.DirOf(kafka.TopicPartition{Topic: l.Topic(), Partition: l.Partition()}); ok {
 			sizes[dir] += l.Size()
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/diskspace"
@@ -47,7 +48,7 @@ type node struct {
 
 	plan          *broker.DirectoryPlan
 	takeover      *takeover // nil: the directories are ours already
-	incarnation   metadata.UUID
+	incarnation   kafka.UUID
 	standalone    bool           // the operator says that this controller founds its quorum alone
 	newLevel      metadata.Level // metadata.version of a cluster that this node begins alone
 	server        *server.Server
@@ -90,7 +91,7 @@ func startNodeOn(ctx context.Context, c *config.Broker, logger *slog.Logger, lev
 	seams = seams.complete()
 	n := &node{
 		authorizer: authorizer, config: c, fs: seams.FS, seams: seams, level: level, id: int32(c.Int("node.id")),
-		incarnation: metadata.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
+		incarnation: kafka.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
 	}
 	n.ledger = ledger.New(n.id, n.incarnation.String())
 	n.logger = n.ledger.Logger(logger)
@@ -235,7 +236,7 @@ func (n *node) openDirectories() error {
 			n.logger.Warn("log directories were not closed cleanly", "cause", err)
 		}
 	})
-	var format func(string, metadata.UUID) error
+	var format func(string, kafka.UUID) error
 	if n.config.HasRole("controller") {
 		format = n.formatQuorum
 	}
@@ -326,7 +327,7 @@ func (n *node) startBroker() error {
 	if err != nil {
 		return err
 	}
-	paths := map[metadata.UUID]string{}
+	paths := map[kafka.UUID]string{}
 	var ids [][16]byte
 	for _, path := range n.dirs.Online() {
 		id := n.plan.IDs[path]
@@ -355,13 +356,13 @@ func (n *node) startBroker() error {
 		},
 		FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
 		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
-		AlterPartition: func(topic metadata.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+		AlterPartition: func(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.broker.AlterPartition(topic, change, done)
 		},
 		VerifyTxn: func(ctx context.Context, v replica.TxnVerification) []error {
 			return n.txnChannel.VerifyProduce(ctx, v)
 		},
-		DirectoryAssigned: func(topic metadata.UUID, partition int32, dir metadata.UUID) {
+		DirectoryAssigned: func(topic kafka.UUID, partition int32, dir kafka.UUID) {
 			n.broker.ReportPlace(topic, partition, dir)
 		},
 	})

@@ -87,12 +87,6 @@ func orDash(value int64) string {
 	return fmt.Sprint(value)
 }
 
-// topicPartition names one partition.
-type topicPartition struct {
-	Topic     string
-	Partition int32
-}
-
 // describeEach looks each name up, then shows them all: nothing is printed when one of them fails.
 func describeEach[V any](e *env, names []string, show func(V) error, describe func(name string) (V, error)) error {
 	views := make([]V, 0, len(names))

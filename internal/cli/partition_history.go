@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -66,7 +67,7 @@ Apache Kafka tells the epochs, their offsets and the times of their first record
 				return usagef("partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3", args[1])
 			}
 			return e.atCluster(cmd, func(ctx context.Context, client *kgo.Client) error {
-				h, err := e.historyOf(ctx, client, topicPartition{args[0], int32(partition)})
+				h, err := e.historyOf(ctx, client, kafka.TopicPartition{Topic: args[0], Partition: int32(partition)})
 				if err != nil {
 					return err
 				}
@@ -76,7 +77,7 @@ Apache Kafka tells the epochs, their offsets and the times of their first record
 	}
 }
 
-func (e *env) historyOf(ctx context.Context, client *kgo.Client, at topicPartition) (*partitionHistory, error) {
+func (e *env) historyOf(ctx context.Context, client *kgo.Client, at kafka.TopicPartition) (*partitionHistory, error) {
 	what := fmt.Sprintf("history of %s-%d", at.Topic, at.Partition)
 	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, at.Topic)
 	if err == nil {
@@ -95,7 +96,7 @@ func (e *env) historyOf(ctx context.Context, client *kgo.Client, at topicPartiti
 	reader := newLedgerReader(client)
 	events, h.Gaps = reader.evidence(ctx)
 	e.incomplete(reader.missing)
-	if err := h.readEpochs(ctx, client, topicIDPartition{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
+	if err := h.readEpochs(ctx, client, partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
 		h.Gaps = append(h.Gaps, failed("ask the leader for the offsets of epochs", err).Error())
 		e.incomplete(offsetsMissing(at.Topic))
 	}
@@ -126,7 +127,7 @@ func (h *partitionHistory) epoch(epoch int32) *epochView {
 }
 
 // readEpochs walks the leader's epoch cache from the newest down: an epoch starts where the one before it ends (KIP-101).
-func (h *partitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at topicIDPartition) error {
+func (h *partitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at partitionLeader) error {
 	if at.leader < 0 {
 		return kerr.LeaderNotAvailable
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// topicIDPartition is one partition at its leader, for single questions about its log.
-type topicIDPartition struct {
+// partitionLeader is one partition at its leader, for single questions about its log.
+type partitionLeader struct {
 	id        kadm.TopicID
 	topic     string
 	partition int32
@@ -25,7 +25,7 @@ type topicIDPartition struct {
 var errNotAnswered = errors.New("the leader's answer leaves the partition out")
 
 // fetch reads batches from an offset on, without waiting for any. The first comes whole even if it is above maxBytes.
-func (at topicIDPartition) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
+func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = at.partition, offset, maxBytes
 	req := kmsg.NewPtrFetchRequest()
@@ -40,7 +40,7 @@ func (at topicIDPartition) fetch(ctx context.Context, client *kgo.Client, offset
 }
 
 // timeOf is the timestamp of the first record at or above an offset, nil when it cannot be read.
-func (at topicIDPartition) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
+func (at partitionLeader) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
 	batches, err := at.fetch(ctx, client, offset, 1)
 	if err != nil {
 		return nil
@@ -58,7 +58,7 @@ func (at topicIDPartition) timeOf(ctx context.Context, client *kgo.Client, offse
 	return nil
 }
 
-func (at topicIDPartition) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
+func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Partition, p.Timestamp = at.partition, -2 // earliest
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -72,7 +72,7 @@ func (at topicIDPartition) logStart(ctx context.Context, client *kgo.Client) (in
 }
 
 // endOfEpoch is the newest epoch of the log that is not above the one asked for, and where it ends; -1 for none.
-func (at topicIDPartition) endOfEpoch(ctx context.Context, client *kgo.Client, asked int32) (epoch int32, end int64, err error) {
+func (at partitionLeader) endOfEpoch(ctx context.Context, client *kgo.Client, asked int32) (epoch int32, end int64, err error) {
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 	p.Partition, p.LeaderEpoch = at.partition, asked
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()

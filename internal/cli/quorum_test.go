@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -437,7 +437,7 @@ func TestVoterWithoutItsStateIsRefused(t *testing.T) {
 	tr := newTrio(t)
 	tr.start(1, 2, 3)
 	tr.stop(2)
-	if err := os.RemoveAll(filepath.Join(tr.dataDir(2), quorum.TopicName+"-0")); err != nil {
+	if err := os.RemoveAll(filepath.Join(tr.dataDir(2), kafka.MetadataTopic+"-0")); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)

@@ -9,6 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 func newPartitionReassign(e *env) *cobra.Command {
@@ -109,7 +111,7 @@ combined. A new replica goes to the rack with the fewest of its partition, and t
 // placeTopics is place, after a look for names that are mistyped.
 func (l *layout) placeTopics(topics []string, goal placementGoal) ([]partitionMove, error) {
 	for _, topic := range topics {
-		if _, ok := l.partitions[topicPartition{topic, 0}]; !ok {
+		if _, ok := l.partitions[kafka.TopicPartition{Topic: topic, Partition: 0}]; !ok {
 			return nil, fmt.Errorf("there is no topic %s; `stele topic list` shows those that exist", topic)
 		}
 	}

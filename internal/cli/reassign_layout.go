@@ -12,14 +12,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // layout is where the replicas of some topics are at one moment, and how large they are.
 type layout struct {
 	paused     []string               // ids of brokers
 	brokers    map[int32]brokerLayout // those that are running
-	partitions map[topicPartition]partitionLayout
-	moving     map[topicPartition]partitionMove // the reassignments in progress, of all topics
+	partitions map[kafka.TopicPartition]partitionLayout
+	moving     map[kafka.TopicPartition]partitionMove // the reassignments in progress, of all topics
 }
 
 type brokerLayout struct {
@@ -51,7 +53,7 @@ func readLayout(ctx context.Context, client *kgo.Client, topics []string) (*layo
 	if err != nil {
 		return nil, failed("describe topics", err)
 	}
-	l := &layout{brokers: map[int32]brokerLayout{}, partitions: map[topicPartition]partitionLayout{}, moving: moving}
+	l := &layout{brokers: map[int32]brokerLayout{}, partitions: map[kafka.TopicPartition]partitionLayout{}, moving: moving}
 	for _, b := range resp.Brokers {
 		l.brokers[b.NodeID] = brokerLayout{rack: textOf(b.Rack), free: -1}
 	}
@@ -60,7 +62,7 @@ func readLayout(ctx context.Context, client *kgo.Client, topics []string) (*layo
 			return nil, failed("describe topic "+textOf(t.Topic), err)
 		}
 		for _, p := range t.Partitions {
-			l.partitions[topicPartition{textOf(t.Topic), p.Partition}] = partitionLayout{p.Leader, p.Replicas, p.ISR, map[int32]int64{}}
+			l.partitions[kafka.TopicPartition{Topic: textOf(t.Topic), Partition: p.Partition}] = partitionLayout{p.Leader, p.Replicas, p.ISR, map[int32]int64{}}
 		}
 	}
 	l.readSizes(ctx, client)
@@ -102,7 +104,7 @@ func (l *layout) readSizes(ctx context.Context, client *kgo.Client) {
 				broker.closed, broker.free = false, max(0, broker.free)+view.Usable
 			}
 			for _, r := range view.Replicas {
-				if p, ok := l.partitions[topicPartition{r.Topic, r.Partition}]; ok {
+				if p, ok := l.partitions[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; ok {
 					p.sizes[id] = max(p.sizes[id], r.Size) // a replica that moves between directories is in two
 				}
 			}
@@ -112,7 +114,7 @@ func (l *layout) readSizes(ctx context.Context, client *kgo.Client) {
 }
 
 // listMoves asks the controller for all reassignments in progress.
-func listMoves(ctx context.Context, client *kgo.Client) (map[topicPartition]partitionMove, error) {
+func listMoves(ctx context.Context, client *kgo.Client) (map[kafka.TopicPartition]partitionMove, error) {
 	resp, err := kmsg.NewPtrListPartitionReassignmentsRequest().RequestWith(ctx, client)
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
@@ -120,7 +122,7 @@ func listMoves(ctx context.Context, client *kgo.Client) (map[topicPartition]part
 	if err != nil {
 		return nil, failed("list reassignments", err)
 	}
-	moving := map[topicPartition]partitionMove{}
+	moving := map[kafka.TopicPartition]partitionMove{}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			m := partitionMove{Topic: t.Topic, Partition: p.Partition, Before: except(p.Replicas, p.AddingReplicas...), Replicas: except(p.Replicas, p.RemovingReplicas...)}

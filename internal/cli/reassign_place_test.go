@@ -10,16 +10,18 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // layoutOf has a broker for each rack, from id 1 on, and a topic t with a partition of 1 MB, all in sync, for each list of replicas.
 func layoutOf(racks []string, partitions ...[]int32) *layout {
-	l := &layout{brokers: map[int32]brokerLayout{}, partitions: map[topicPartition]partitionLayout{}}
+	l := &layout{brokers: map[int32]brokerLayout{}, partitions: map[kafka.TopicPartition]partitionLayout{}}
 	for i, rack := range racks {
 		l.brokers[int32(i+1)] = brokerLayout{rack: rack, free: -1}
 	}
 	for i, replicas := range partitions {
-		l.partitions[topicPartition{"t", int32(i)}] = partitionLayout{replicas[0], replicas, replicas, map[int32]int64{replicas[0]: 1e6}}
+		l.partitions[kafka.TopicPartition{Topic: "t", Partition: int32(i)}] = partitionLayout{replicas[0], replicas, replicas, map[int32]int64{replicas[0]: 1e6}}
 	}
 	return l
 }
@@ -65,7 +67,7 @@ func TestPlacementChoices(t *testing.T) {
 	t.Parallel()
 	plain := make([]string, 3)
 	lagging, cordoned := layoutOf(plain, []int32{1, 2, 3}), layoutOf(plain, []int32{1})
-	lagging.partitions[topicPartition{"t", 0}] = partitionLayout{leader: 2, replicas: []int32{1, 2, 3}, isr: []int32{2, 3}}
+	lagging.partitions[kafka.TopicPartition{Topic: "t", Partition: 0}] = partitionLayout{leader: 2, replicas: []int32{1, 2, 3}, isr: []int32{2, 3}}
 	cordoned.brokers[2] = brokerLayout{closed: true}
 	for _, c := range []struct {
 		name string

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -30,10 +31,12 @@ type partitionMove struct {
 	LogDirs   []string `json:"log_dirs,omitempty"`
 }
 
-func (m partitionMove) id() topicPartition { return topicPartition{m.Topic, m.Partition} }
-func (m partitionMove) String() string     { return fmt.Sprintf("%s-%d", m.Topic, m.Partition) }
-func (m partitionMove) added() []int32     { return except(m.Replicas, m.Before...) }
-func (m partitionMove) brokers() []int32   { return slices.Concat(m.Before, m.added()) }
+func (m partitionMove) id() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+}
+func (m partitionMove) String() string   { return fmt.Sprintf("%s-%d", m.Topic, m.Partition) }
+func (m partitionMove) added() []int32   { return except(m.Replicas, m.Before...) }
+func (m partitionMove) brokers() []int32 { return slices.Concat(m.Before, m.added()) }
 
 func compareMoves(a, b partitionMove) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
@@ -72,7 +75,7 @@ func parseReassignPlan(text []byte) (reassignPlan, error) {
 	if plan.Version != 1 || plan.Partitions == nil || plan.Throttle < 0 {
 		return plan, errors.New(`write {"version":1,"partitions":[{"topic":"orders","partition":0,"replicas":[1,2,3]}]}`)
 	}
-	seen := map[topicPartition]bool{}
+	seen := map[kafka.TopicPartition]bool{}
 	for i, m := range plan.Partitions {
 		switch {
 		case seen[m.id()]:
@@ -178,7 +181,7 @@ func (b brokerEffects) of(id int32) *brokerEffect {
 
 // shares counts all partitions of the layout, with those of the plan where it has them.
 func (l *layout) shares(plan reassignPlan) brokerEffects {
-	all := map[topicPartition]partitionMove{}
+	all := map[kafka.TopicPartition]partitionMove{}
 	for tp, p := range l.partitions {
 		all[tp] = partitionMove{Topic: tp.Topic, Partition: tp.Partition, Before: p.replicas, Replicas: p.replicas}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
@@ -111,7 +112,7 @@ func storageInfo(fsys vfs.FS, c *config.Broker) (views []storageView, errs []err
 			wrong("cannot be read", err.Error())
 		default:
 			view.Cluster, view.Node = props.ClusterID, props.NodeID
-			if props.DirectoryID != metadata.ZeroUUID {
+			if props.DirectoryID != kafka.ZeroUUID {
 				view.Directory = props.DirectoryID.String()
 			}
 			switch {
@@ -144,7 +145,7 @@ func quorumState(fsys vfs.FS, dir string) string {
 	if _, ok := quorum.StoredDirectoryID(fsys, dir); ok {
 		return "a controller's"
 	}
-	if _, err := fsys.Stat(filepath.Join(dir, quorum.TopicName+"-0")); err == nil {
+	if _, err := fsys.Stat(filepath.Join(dir, kafka.MetadataTopic+"-0")); err == nil {
 		return "of Apache Kafka: taken over at the next start"
 	}
 	return "none: a broker's"
@@ -254,7 +255,7 @@ func (n *node) planDirectories() (err error) {
 	for _, dir := range c.LogDirs() {
 		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
 		for _, entry := range entries {
-			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && tp.Topic != quorum.TopicName {
+			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && tp.Topic != kafka.MetadataTopic {
 				return fmt.Errorf("metadata directory %s is empty, but %s holds partitions: mount or restore it, "+
 					"or set metadata.log.dir to the directory with the metadata log", n.plan.MetadataDir, dir)
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
@@ -28,7 +29,7 @@ type takeover struct {
 	dirs    []string // log directories, and the metadata directory
 	logDirs []string
 	self    quorum.Identity
-	ids     map[metadata.UUID]string // directories by id
+	ids     map[kafka.UUID]string // directories by id
 
 	log   *quorum.KafkaLog
 	clean bool
@@ -62,7 +63,7 @@ func (n *node) surveyKafka(ctx context.Context) (_ *takeover, err error) {
 	if err != nil || found == nil {
 		return nil, err
 	}
-	t := &takeover{fs: n.fs, self: n.identity(), log: found, logDirs: n.config.LogDirs(), ids: map[metadata.UUID]string{}, otherGroups: map[string]bool{}}
+	t := &takeover{fs: n.fs, self: n.identity(), log: found, logDirs: n.config.LogDirs(), ids: map[kafka.UUID]string{}, otherGroups: map[string]bool{}}
 	for dir, id := range n.plan.IDs {
 		if slices.Contains(n.plan.Fresh(), dir) {
 			continue // holds nothing, and may be missing or read-only
@@ -245,7 +246,7 @@ func (t *takeover) neverStarted() error {
 			return err
 		}
 		for _, entry := range entries {
-			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && entry.IsDir() && tp.Topic != quorum.TopicName {
+			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && entry.IsDir() && tp.Topic != kafka.MetadataTopic {
 				t.problem("the metadata log is empty, but there are partitions, such as %s: it was lost, put it back from a copy", filepath.Join(dir, entry.Name()))
 				return nil
 			}
@@ -310,9 +311,9 @@ func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error
 // contents checks the records of the partition in dir, if it belongs to a coordinator's topic.
 func (t *takeover) contents(topic, name, dir string) error {
 	switch topic {
-	case "__consumer_offsets":
+	case kafka.GroupTopic:
 		return t.groups(name, dir)
-	case "__transaction_state":
+	case kafka.TransactionTopic:
 		return t.transactions(name, dir)
 	}
 	return nil

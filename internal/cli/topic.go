@@ -16,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 func newTopic(e *env) *cobra.Command {
@@ -373,9 +375,9 @@ func newTopicAlter(e *env) *cobra.Command {
 
 // internalTopicContent describes the state that is lost with each internal topic.
 var internalTopicContent = map[string]string{
-	"__consumer_offsets":    "the committed offsets of every group",
-	"__transaction_state":   "the state of every transaction",
-	"__share_group_state":   "the delivery state of every share group",
+	kafka.GroupTopic:        "the committed offsets of every group",
+	kafka.TransactionTopic:  "the state of every transaction",
+	kafka.ShareTopic:        "the delivery state of every share group",
 	"__remote_log_metadata": "the index of all tiered segments",
 	"__stele_events":        "the cluster's event history",
 }

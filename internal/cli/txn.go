@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/server"
 )
 
@@ -108,7 +108,7 @@ func newTxnList(e *env) *cobra.Command {
 
 // list returns the transactional ids of all coordinators. missing is why some may be absent.
 func (a txnAdmin) list(ctx context.Context, req *kmsg.ListTransactionsRequest) (rows []listedTxn, missing, err error) {
-	shards, missing, err := requestCoordinators(ctx, a.client, "list transactions", coordinator.TransactionTopic, req,
+	shards, missing, err := requestCoordinators(ctx, a.client, "list transactions", kafka.TransactionTopic, req,
 		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListTransactionsResponse).ErrorCode })
 	rows = []listedTxn{}
 	for _, shard := range shards {
@@ -139,7 +139,7 @@ func (v *txnView) open() bool {
 	return v.State == "Ongoing" || v.State == "PrepareCommit" || v.State == "PrepareAbort"
 }
 
-func (v *txnView) holds(tp topicPartition) bool {
+func (v *txnView) holds(tp kafka.TopicPartition) bool {
 	return v.open() && slices.Contains(v.Partitions[tp.Topic], tp.Partition)
 }
 
@@ -347,7 +347,7 @@ func (a txnAdmin) owners(ctx context.Context, rows []heldView, atLeast time.Dura
 		view, known := views[r.ProducerID]
 		if known {
 			r.ID, r.State, r.ClientID, r.ClientHost = view.ID, view.State, view.ClientID, view.ClientHost
-			if view.holds(topicPartition{Topic: r.Topic, Partition: r.Partition}) {
+			if view.holds(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}) {
 				if view.AgeMs >= 0 {
 					r.AgeMs = view.AgeMs
 				}
@@ -386,7 +386,7 @@ coordinator lists it: a coordinator that is just moving lists nothing.`,
 				return usagef("txn abort: say which transaction: --producer-id N; `stele txn find-hanging --all` shows them")
 			}
 			return e.txnAdmin(cmd, func(ctx context.Context, a txnAdmin) error {
-				if err := a.abort(ctx, topicPartition{Topic: args[0], Partition: partition}, producer, force); err != nil {
+				if err := a.abort(ctx, kafka.TopicPartition{Topic: args[0], Partition: partition}, producer, force); err != nil {
 					return err
 				}
 				return e.done("aborted", fmt.Sprintf("transaction of producer %d in %s-%d", producer, args[0], partition))
@@ -406,7 +406,7 @@ func parsePartition(text string) (int32, error) {
 	return partition, nil
 }
 
-func (a txnAdmin) abort(ctx context.Context, tp topicPartition, producer int64, force bool) error {
+func (a txnAdmin) abort(ctx context.Context, tp kafka.TopicPartition, producer int64, force bool) error {
 	what := fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
 	rows, err := a.held(ctx, []string{tp.Topic}, 0)
 	if err != nil && !(force && errors.Is(err, errOwnerUnknown)) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
@@ -81,11 +82,11 @@ type verification struct {
 
 	image *metadata.Image // of the metadata log, wherever among the directories it lies
 	// logs are what was found in data directories, to be compared with the image.
-	logs map[string]map[log.TopicPartition]log.Report
+	logs map[string]map[kafka.TopicPartition]log.Report
 }
 
 func (e *env) verify(ctx context.Context, dirs []string) error {
-	v := &verification{ctx: ctx, env: e, fs: vfs.OS(), logs: map[string]map[log.TopicPartition]log.Report{}, view: verifyView{Problems: []problemView{}, Notes: []string{}}}
+	v := &verification{ctx: ctx, env: e, fs: vfs.OS(), logs: map[string]map[kafka.TopicPartition]log.Report{}, view: verifyView{Problems: []problemView{}, Notes: []string{}}}
 	for _, dir := range dirs {
 		if err := v.dir(filepath.Clean(dir)); err != nil {
 			return err
@@ -134,7 +135,7 @@ func (v *verification) dir(dir string) error {
 	if live {
 		v.env.say("%s is in use by a running node: checked as it changes", home)
 	}
-	ends := map[log.TopicPartition]log.Report{}
+	ends := map[kafka.TopicPartition]log.Report{}
 	for _, partition := range partitions {
 		report, img, err := v.partition(partition, live)
 		if err != nil {
@@ -198,7 +199,7 @@ func (v *verification) partition(dir string, live bool) (log.Report, *metadata.I
 
 func (v *verification) look(dir string) (log.Report, *metadata.Image, error) {
 	report, err := log.VerifyPartition(v.fs, dir)
-	if err != nil || filepath.Base(dir) != quorum.TopicName+"-0" {
+	if err != nil || filepath.Base(dir) != kafka.MetadataTopic+"-0" {
 		return report, nil, err
 	}
 	image, problems, err := quorum.Verify(v.fs, dir)
@@ -207,7 +208,7 @@ func (v *verification) look(dir string) (log.Report, *metadata.Image, error) {
 }
 
 // partitionOf is the partition that a directory in use is of; ok is false for those that wait for deletion and strays.
-func partitionOf(dir string) (tp log.TopicPartition, ok bool) {
+func partitionOf(dir string) (tp kafka.TopicPartition, ok bool) {
 	return log.ParsePartitionDir(filepath.Base(dir))
 }
 
@@ -243,7 +244,7 @@ func (v *verification) own(dir string) (any bool, err error) {
 // checkpoints compares the checkpoints of a data directory with its logs. After a stop that was not clean they may be
 // behind what is there, and ahead of it where synced data was lost only if it was never synced: only what a clean stop
 // wrote has to fit.
-func (v *verification) checkpoints(dir string, live bool, logs map[log.TopicPartition]log.Report) error {
+func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPartition]log.Report) error {
 	_, err := v.fs.Stat(filepath.Join(dir, log.CleanShutdownName))
 	clean := err == nil && !live
 	for _, name := range []string{log.RecoveryPointCheckpoint, log.LogStartCheckpoint, log.HighWatermarkCheckpoint, log.CleanerCheckpoint} {
@@ -269,12 +270,12 @@ func (v *verification) checkpoints(dir string, live bool, logs map[log.TopicPart
 }
 
 // known compares the partitions of a data directory with the metadata, where that was among the directories.
-func (v *verification) known(dir string, logs map[log.TopicPartition]log.Report) {
+func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Report) {
 	if v.image == nil {
 		return
 	}
-	for _, tp := range slices.SortedFunc(maps.Keys(logs), func(a, b log.TopicPartition) int { return strings.Compare(a.String(), b.String()) }) {
-		if tp.Topic == quorum.TopicName {
+	for _, tp := range slices.SortedFunc(maps.Keys(logs), func(a, b kafka.TopicPartition) int { return strings.Compare(a.String(), b.String()) }) {
+		if tp.Topic == kafka.MetadataTopic {
 			continue
 		}
 		id, err := log.ReadPartitionMetadata(v.fs, filepath.Join(dir, tp.String()))
@@ -285,8 +286,8 @@ func (v *verification) known(dir string, logs map[log.TopicPartition]log.Report)
 		switch {
 		case !ok:
 			v.note("%s: the metadata has no topic %s; a start would put this partition aside as a stray", filepath.Join(dir, tp.String()), tp.Topic)
-		case topic.ID != metadata.UUID(id):
-			v.note("%s: it is of topic id %s, the metadata has %s under that name; a start would put it aside as a stray", filepath.Join(dir, tp.String()), metadata.UUID(id), topic.ID)
+		case topic.ID != kafka.UUID(id):
+			v.note("%s: it is of topic id %s, the metadata has %s under that name; a start would put it aside as a stray", filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -107,7 +108,7 @@ func listVoters(ctx context.Context, client *kgo.Client) (voters []voterView, cl
 	}
 	req := kmsg.NewPtrDescribeQuorumRequest()
 	topic := kmsg.NewDescribeQuorumRequestTopic()
-	topic.Topic = "__cluster_metadata"
+	topic.Topic = kafka.MetadataTopic
 	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 	req.Topics = append(req.Topics, topic)
 	resp, err := req.RequestWith(ctx, client)
@@ -134,7 +135,7 @@ func listVoters(ctx context.Context, client *kgo.Client) (voters []voterView, cl
 				if r.ReplicaID == p.LeaderID {
 					role = "leader"
 				}
-				voters = append(voters, voterView{r.ReplicaID, metadata.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset, r.LastFetchTimestamp})
+				voters = append(voters, voterView{r.ReplicaID, kafka.UUID(r.ReplicaDirectoryID).String(), role, where[r.ReplicaID], r.LogEndOffset, r.LastFetchTimestamp})
 			}
 		}
 	}
@@ -251,7 +252,7 @@ afterwards: remove the dead first.`,
 					}
 					req := kmsg.NewPtrRemoveRaftVoterRequest()
 					req.ClusterID, req.VoterID = &clusterID, v.Node
-					if req.VoterDirectoryID, err = metadata.ParseUUID(v.Directory); err != nil {
+					if req.VoterDirectoryID, err = kafka.ParseUUID(v.Directory); err != nil {
 						return err
 					}
 					resp, err := req.RequestWith(ctx, client)

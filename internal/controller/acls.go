@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -104,9 +105,9 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 	return o.boundedResult(reply)
 }
 
-func (c *Controller) newACLID() metadata.UUID {
+func (c *Controller) newACLID() kafka.UUID {
 	for {
-		id := metadata.NewUUID(randomBytes{c.opt.Rand})
+		id := kafka.NewUUID(randomBytes{c.opt.Rand})
 		if _, taken := c.img.ACLs().Get(id); !taken {
 			return id
 		}
@@ -198,7 +199,7 @@ type DeleteACLsReply struct {
 func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 	o := c.begin(at)
 	var reply DeleteACLsReply
-	removed, matches := map[metadata.UUID]bool{}, 0
+	removed, matches := map[kafka.UUID]bool{}, 0
 	var recs []metadata.Record
 	for i := range req.Filters {
 		f := &req.Filters[i]

@@ -5,13 +5,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
 // AlteredPartition is the outcome for one partition: its new state, or why not. With ErrNewLeaderElected
 // the change was made all the same.
 type AlteredPartition struct {
-	TopicID   metadata.UUID
+	TopicID   kafka.UUID
 	Partition int32
 	State     *metadata.Partition
 	Err       *Error
@@ -28,7 +29,7 @@ func (c *Controller) AlterPartition(at At, req *kmsg.AlterPartitionRequest) Resu
 	}
 	var reply AlterPartitionReply
 	for _, t := range req.Topics {
-		id := metadata.UUID(t.TopicID)
+		id := kafka.UUID(t.TopicID)
 		topic, known := w.img.TopicByID(id)
 		if req.Version < 2 {
 			if topic, known = w.img.Topic(t.Topic); known {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -29,7 +30,7 @@ type contact struct {
 	// refused says that its listener refused a connection since then.
 	refused bool
 	// fullDirs are the log directories that the last heartbeat reported as full.
-	fullDirs []metadata.UUID
+	fullDirs []kafka.UUID
 }
 
 func (c *Controller) contact(id int32) *contact {
@@ -145,7 +146,7 @@ func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
 // session does, unless its connection was closed by its side and the new one has the same disks.
 func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	old, exists := o.img.Broker(req.BrokerID)
-	if !exists || old.IncarnationID == metadata.UUID(req.IncarnationID) || !o.c.sessionValid(o.now, req.BrokerID) {
+	if !exists || old.IncarnationID == kafka.UUID(req.IncarnationID) || !o.c.sessionValid(o.now, req.BrokerID) {
 		return nil
 	}
 	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
@@ -154,12 +155,12 @@ func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	return faultf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s", req.BrokerID, old.IncarnationID)
 }
 
-func sameDirectories(old []metadata.UUID, now [][16]byte) bool {
+func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
 	if len(old) == 0 || len(old) != len(now) {
 		return false
 	}
 	for _, dir := range now {
-		if !slices.Contains(old, metadata.UUID(dir)) {
+		if !slices.Contains(old, kafka.UUID(dir)) {
 			return false
 		}
 	}
@@ -171,7 +172,7 @@ func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
 		return faultf(ErrInvalidRegistration, "no log directories are given")
 	}
 	for i, dir := range req.LogDirs {
-		id := metadata.UUID(dir)
+		id := kafka.UUID(dir)
 		if id.Reserved() {
 			return faultf(ErrInvalidRegistration, "log directory id %s is reserved", id)
 		}
@@ -318,8 +319,8 @@ func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 	if !ok || o.img.MetadataVersion() < metadata.LevelDirectories || len(req.OfflineLogDirs) == 0 {
 		return
 	}
-	var left []metadata.UUID
-	failedDirs := map[metadata.UUID]bool{}
+	var left []kafka.UUID
+	failedDirs := map[kafka.UUID]bool{}
 	for _, dir := range b.Directories {
 		if slices.Contains(req.OfflineLogDirs, [16]byte(dir)) {
 			failedDirs[dir] = true
@@ -354,12 +355,12 @@ func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
 	if !ok || o.img.MetadataVersion() < metadata.LevelCordonedDirs || req.CordonedLogDirs == nil {
 		return
 	}
-	cordoned := make([]metadata.UUID, len(req.CordonedLogDirs))
+	cordoned := make([]kafka.UUID, len(req.CordonedLogDirs))
 	for i, dir := range req.CordonedLogDirs {
 		cordoned[i] = dir
 	}
 	if b.CordonedDirectories != nil && len(cordoned) == len(b.CordonedDirectories) &&
-		!slices.ContainsFunc(cordoned, func(dir metadata.UUID) bool { return !slices.Contains(b.CordonedDirectories, dir) }) {
+		!slices.ContainsFunc(cordoned, func(dir kafka.UUID) bool { return !slices.Contains(b.CordonedDirectories, dir) }) {
 		return
 	}
 	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, CordonedLogDirs: cordoned})
@@ -367,8 +368,8 @@ func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
 
 // AssignedReplica is the outcome for one replica's directory.
 type AssignedReplica struct {
-	Directory metadata.UUID
-	TopicID   metadata.UUID
+	Directory kafka.UUID
+	TopicID   kafka.UUID
 	Partition int32
 	Err       *Error
 }
@@ -413,7 +414,7 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 		return faultf(ErrNotLeaderOrFollower, "broker %d is no replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
 	change := o.change(topic, p, nobody, nobody)
-	if was, ok := p.Directory(b.ID); r.Directory == metadata.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
+	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
 		// What made the replica eligible is lost, or lies in a directory that is gone: in a new one it may begin empty.
 		change.unclean = []int32{b.ID}
 	}

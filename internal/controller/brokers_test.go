@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -41,7 +42,7 @@ func TestM018_registration_checks(t *testing.T) {
 		}
 	}
 	for name, change := range map[string]func(*kmsg.BrokerRegistrationRequest){
-		"reserved directory": func(r *kmsg.BrokerRegistrationRequest) { r.LogDirs[0] = metadata.DirLost },
+		"reserved directory": func(r *kmsg.BrokerRegistrationRequest) { r.LogDirs[0] = kafka.DirLost },
 		"directory twice":    func(r *kmsg.BrokerRegistrationRequest) { r.LogDirs = append(r.LogDirs, r.LogDirs[0]) },
 		"another's":          func(r *kmsg.BrokerRegistrationRequest) { r.LogDirs[0] = dirOf(2) },
 		"no level":           func(r *kmsg.BrokerRegistrationRequest) { r.Features = nil },
@@ -262,7 +263,7 @@ func TestLostConnectionIsEvidence(t *testing.T) {
 	k.c.BrokerConnectionLost(k.now, 1)
 	k.c.BrokerListenerRefused(1)
 	other := registration(1, 2)
-	other.LogDirs[0] = metadata.UUID{0: 0xee}
+	other.LogDirs[0] = kafka.UUID{0: 0xee}
 	if r := k.c.RegisterBroker(k.at(), other); !errors.Is(r.Err, ErrDuplicateBrokerRegistration) {
 		t.Errorf("other disks: %v", r.Err)
 	}
@@ -310,7 +311,7 @@ func TestReplicaBegunAnewIsNotEligible(t *testing.T) {
 	k := newCluster(t, "min.insync.replicas=2")
 	k.start(1, 2)
 	topic := k.topic("t", []int32{1, 2})
-	for _, dir := range []metadata.UUID{metadata.DirLost, dirOf(2)} {
+	for _, dir := range []kafka.UUID{kafka.DirLost, dirOf(2)} {
 		k.must(k.assignDirectory(2, k.broker(2).Epoch, topic.ID, dir, 0))
 		if p := k.partition("t", 0); len(p.ELR) > 0 {
 			t.Errorf("in %s: %+v", dir, p)
@@ -346,13 +347,13 @@ func TestM030_directories(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	req := registration(1, 1)
-	second := metadata.UUID{0: 0xd0, 1: 1, 2: 2}
+	second := kafka.UUID{0: 0xd0, 1: 1, 2: 2}
 	req.LogDirs = append(req.LogDirs, second)
 	k.must(k.c.RegisterBroker(k.at(), req))
 	k.must(k.heartbeat(1, nil))
 	k.start(2)
 	topic := k.topic("t", []int32{1, 2}, []int32{1, 2})
-	if p := k.partition("t", 0); !slices.Equal(p.Directories, []metadata.UUID{metadata.DirUnassigned, dirOf(2)}) {
+	if p := k.partition("t", 0); !slices.Equal(p.Directories, []kafka.UUID{kafka.DirUnassigned, dirOf(2)}) {
 		t.Fatalf("%+v", p)
 	}
 	assign := k.assignDirectory
@@ -363,7 +364,7 @@ func TestM030_directories(t *testing.T) {
 		r   Result
 		err error
 	}{
-		{assign(1, epoch, metadata.UUID{5: 5}, second, 0), ErrUnknownTopicID},
+		{assign(1, epoch, kafka.UUID{5: 5}, second, 0), ErrUnknownTopicID},
 		{assign(1, epoch, topic.ID, second, 9), ErrUnknownTopicOrPartition},
 		{assign(1, epoch, of2.ID, second, 0), ErrNotLeaderOrFollower},
 	} {
@@ -378,12 +379,12 @@ func TestM030_directories(t *testing.T) {
 	if p := k.partition("t", 0); p.Directories[0] != second || p.Leader != 1 || p.LeaderEpoch != 0 || p.PartitionEpoch != 1 {
 		t.Errorf("%+v", p)
 	}
-	k.must(assign(1, epoch, topic.ID, metadata.DirLost, 1))
+	k.must(assign(1, epoch, topic.ID, kafka.DirLost, 1))
 	if p := k.partition("t", 1); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) {
 		t.Errorf("lost: %+v", p)
 	}
 	r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.OfflineLogDirs = [][16]byte{second} }))
-	if kinds(r.Records) != "PartitionChange BrokerRegistrationChange" || k.partition("t", 0).Leader != 2 || !slices.Equal(k.broker(1).Directories, []metadata.UUID{dirOf(1)}) {
+	if kinds(r.Records) != "PartitionChange BrokerRegistrationChange" || k.partition("t", 0).Leader != 2 || !slices.Equal(k.broker(1).Directories, []kafka.UUID{dirOf(1)}) {
 		t.Error(kinds(r.Records), k.broker(1).Directories)
 	}
 	if r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.OfflineLogDirs = [][16]byte{second} })); len(r.Records) > 0 {
@@ -474,14 +475,14 @@ func TestControllerRegistration(t *testing.T) {
 func TestM031_cordoned_broker(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
-	second := metadata.UUID{0: 0xd0, 1: 1, 2: 2}
+	second := kafka.UUID{0: 0xd0, 1: 1, 2: 2}
 	req := registration(1, 1)
 	req.LogDirs = append(req.LogDirs, second)
 	k.must(k.c.RegisterBroker(k.at(), req))
 	k.must(k.heartbeat(1, nil))
 	k.start(2)
 	k.topic("before", []int32{1, 2})
-	cordon := func(dirs ...metadata.UUID) string {
+	cordon := func(dirs ...kafka.UUID) string {
 		r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) {
 			h.CordonedLogDirs = [][16]byte{}
 			for _, dir := range dirs {
@@ -565,7 +566,7 @@ func TestM031_cordoned_broker(t *testing.T) {
 func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	t.Parallel()
 	p := &metadata.Partition{Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: metadata.NoLeader, LeaderEpoch: 3}
-	b := newPartitionChange(metadata.UUID{1}, p)
+	b := newPartitionChange(kafka.UUID{1}, p)
 	b.level, b.elr, b.minISR, b.mayLead = metadata.LevelLatest, true, 1, func(int32) bool { return false }
 	b.isr, b.unclean = []int32{}, []int32{1}
 	rec := b.build()

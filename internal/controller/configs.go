@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -112,7 +113,7 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 		if r.Name == "" {
 			return faultf(ErrInvalidRequest, "Default topic resources are not allowed.")
 		}
-		if wrong := ValidTopicName(r.Name); wrong != "" {
+		if wrong := kafka.ValidTopicName(r.Name); wrong != "" {
 			return faultf(ErrInvalidTopic, "%s", wrong)
 		}
 	case metadata.ResourceBroker:

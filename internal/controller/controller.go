@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
 )
@@ -206,9 +207,9 @@ func (r randomBytes) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (c *Controller) newTopicID() metadata.UUID {
+func (c *Controller) newTopicID() kafka.UUID {
 	for {
-		id := metadata.NewUUID(randomBytes{c.opt.Rand})
+		id := kafka.NewUUID(randomBytes{c.opt.Rand})
 		if _, taken := c.img.TopicByID(id); !taken {
 			return id
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -139,7 +140,7 @@ func (k *cluster) tell(r Result) string {
 }
 
 func (k *cluster) describe(rec metadata.Record) string {
-	name := func(id metadata.UUID) string {
+	name := func(id kafka.UUID) string {
 		if t, ok := k.c.Image().TopicByID(id); ok {
 			return t.Name
 		}

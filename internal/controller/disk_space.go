@@ -3,6 +3,7 @@ package controller
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -18,7 +19,7 @@ func (c *Controller) ReportFullDirectories(id int32, epoch int64, dirs [][16]byt
 	if !ok || b.Epoch != epoch {
 		return
 	}
-	c.contact(id).fullDirs = slices.DeleteFunc(slices.Clone(b.Directories), func(dir metadata.UUID) bool {
+	c.contact(id).fullDirs = slices.DeleteFunc(slices.Clone(b.Directories), func(dir kafka.UUID) bool {
 		return !slices.Contains(dirs, [16]byte(dir))
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -46,7 +47,7 @@ func (k *cluster) withoutELR() *cluster {
 	return k
 }
 
-func (k *cluster) assignDirectory(broker int32, epoch int64, topic, dir metadata.UUID, partition int32) Result {
+func (k *cluster) assignDirectory(broker int32, epoch int64, topic, dir kafka.UUID, partition int32) Result {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = broker, epoch
 	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dir, Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{
@@ -89,13 +90,13 @@ func (k *cluster) must(r Result) Result {
 }
 
 // dirOf is the one log directory of a broker in these tests.
-func dirOf(id int32) metadata.UUID { return metadata.UUID{0: 0xd0, 1: byte(id)} }
+func dirOf(id int32) kafka.UUID { return kafka.UUID{0: 0xd0, 1: byte(id)} }
 
 func registration(id int32, incarnation byte) *kmsg.BrokerRegistrationRequest {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.Version = 4
 	req.BrokerID, req.ClusterID = id, clusterID
-	req.IncarnationID = metadata.UUID{0: incarnation, 1: byte(id)}
+	req.IncarnationID = kafka.UUID{0: incarnation, 1: byte(id)}
 	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: "PLAINTEXT", Host: "b", Port: 9092}}
 	for _, f := range metadata.SupportedFeatures() {
 		feature := kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max}

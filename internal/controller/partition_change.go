@@ -3,6 +3,7 @@ package controller
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -21,7 +22,7 @@ const (
 // partitionChange turns wishes about one partition into a record, or into none when nothing changes. It is
 // filled in, then build is called once. The partition itself is not touched.
 type partitionChange struct {
-	topic metadata.UUID
+	topic kafka.UUID
 	p     *metadata.Partition
 	level metadata.Level
 	// mayLead says whether a broker is alive, and its copy of this partition readable.
@@ -35,7 +36,7 @@ type partitionChange struct {
 	replicas []int32
 	removing []int32
 	adding   []int32
-	dirs     map[int32]metadata.UUID
+	dirs     map[int32]kafka.UUID
 	recovery int8
 	// unclean are brokers that stopped uncleanly and may have lost data.
 	unclean []int32
@@ -44,9 +45,9 @@ type partitionChange struct {
 	targetLast []int32
 }
 
-func newPartitionChange(topic metadata.UUID, p *metadata.Partition) *partitionChange {
+func newPartitionChange(topic kafka.UUID, p *metadata.Partition) *partitionChange {
 	b := &partitionChange{topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas, adding: p.AddingReplicas,
-		dirs: map[int32]metadata.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR, targetLast: p.LastKnownELR}
+		dirs: map[int32]kafka.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR, targetLast: p.LastKnownELR}
 	for i, replica := range p.Replicas {
 		if i < len(p.Directories) {
 			b.dirs[replica] = p.Directories[i]
@@ -233,7 +234,7 @@ func (b *partitionChange) placeReplicas(rec *metadata.PartitionChangeRecord) {
 	if b.level < metadata.LevelDirectories {
 		return
 	}
-	dirs := make([]metadata.UUID, len(b.replicas))
+	dirs := make([]kafka.UUID, len(b.replicas))
 	for i, id := range b.replicas {
 		dirs[i] = b.dirs[id]
 	}

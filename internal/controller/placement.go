@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -150,13 +151,13 @@ func (p *placer) shuffle() {
 }
 
 // directoryFor is where a new replica on a broker goes: its one directory, else for the broker to choose.
-func (o *op) directoryFor(id int32) metadata.UUID {
+func (o *op) directoryFor(id int32) kafka.UUID {
 	b, ok := o.img.Broker(id)
 	switch {
 	case !ok || len(b.Directories) == 0 || o.img.MetadataVersion() < metadata.LevelDirectories:
-		return metadata.DirMigrating
+		return kafka.DirMigrating
 	case len(b.Directories) == 1:
 		return b.Directories[0]
 	}
-	return metadata.DirUnassigned
+	return kafka.DirUnassigned
 }

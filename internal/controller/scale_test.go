@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -30,7 +31,7 @@ func BenchmarkFence(b *testing.B) {
 
 // BenchmarkDecodePartition is the cost of reading one partition record.
 func BenchmarkDecodePartition(b *testing.B) {
-	rec := &metadata.PartitionRecord{Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Directories: make([]metadata.UUID, 3)}
+	rec := &metadata.PartitionRecord{Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Directories: make([]kafka.UUID, 3)}
 	value, err := metadata.AppendRecord(nil, rec, 2)
 	if err != nil {
 		b.Fatal(err)
@@ -59,10 +60,10 @@ func TestHundredThousandPartitions(t *testing.T) {
 		return time.Since(since)
 	}
 	for i := range 91 {
-		id := metadata.UUID{0: 1, 1: byte(i)}
+		id := kafka.UUID{0: 1, 1: byte(i)}
 		recs := []metadata.Record{&metadata.TopicRecord{Name: fmt.Sprint("t", i), TopicID: id}}
 		for p := range int32(1000) {
-			recs = append(recs, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Leader: 1, Directories: []metadata.UUID{dirOf(1), dirOf(2), dirOf(3)}})
+			recs = append(recs, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2, 3}, Leader: 1, Directories: []kafka.UUID{dirOf(1), dirOf(2), dirOf(3)}})
 		}
 		k.replay(recs)
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/saturate"
 )
@@ -69,7 +70,7 @@ func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationToke
 	}
 	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, "delegation.token.max.lifetime.ms"))
 	rec := &metadata.DelegationTokenRecord{
-		Owner: owner, Requester: requester, Renewers: renewers, TokenID: metadata.NewUUID(randomBytes{c.opt.Rand}).String(),
+		Owner: owner, Requester: requester, Renewers: renewers, TokenID: kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
 		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last.UnixMilli(),
 		ExpirationTimestamp: min(last.UnixMilli(), at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
 	}

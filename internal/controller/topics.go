@@ -8,11 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
-
-// MetadataTopic is the name of the metadata log, which no topic may take.
-const MetadataTopic = "__cluster_metadata"
 
 // errTooManyRecords refuses a request as soon as it has asked for too much: the controller is everybody's.
 var errTooManyRecords = faultf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting, which is all that one may have: ask for fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
@@ -20,7 +18,7 @@ var errTooManyRecords = faultf(ErrPolicyViolation, "the request needs more than 
 // CreatedTopic is the outcome for one topic.
 type CreatedTopic struct {
 	Name              string
-	TopicID           metadata.UUID
+	TopicID           kafka.UUID
 	NumPartitions     int32
 	ReplicationFactor int16
 	// Configs lists the effective settings by name; it is nil with Err. It may be called from any goroutine, which keeps
@@ -57,7 +55,7 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 				told[t.Topic] = true
 				refused = append(refused, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: faultf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic)})
 			}
-		case t.Topic == MetadataTopic:
+		case t.Topic == kafka.MetadataTopic:
 			refused = append(refused, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: faultf(ErrInvalidRequest, "topic %s cannot be created", t.Topic)})
 		default:
 			out, err := o.createOne(t)
@@ -133,26 +131,8 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 	return overrides, recs, nil
 }
 
-// ValidTopicName says what is wrong with a topic's name, "" for nothing.
-func ValidTopicName(name string) string {
-	switch {
-	case name == "":
-		return "Topic name is invalid: the empty string is not allowed"
-	case name == "." || name == "..":
-		return "Topic name is invalid: '.' or '..' is not allowed"
-	case len(name) > 249:
-		return "Topic name is invalid: it is longer than 249 characters"
-	}
-	for _, r := range name {
-		if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-') {
-			return "Topic name is invalid: '" + name + "' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
-		}
-	}
-	return ""
-}
-
 func (o *op) checkName(name string) *Error {
-	if wrong := ValidTopicName(name); wrong != "" {
+	if wrong := kafka.ValidTopicName(name); wrong != "" {
 		return faultf(ErrInvalidTopic, "%s", wrong)
 	}
 	if _, exists := o.img.Topic(name); exists {
@@ -267,7 +247,7 @@ func (o *op) checkAssignment(replicas []int32, factor int) *Error {
 }
 
 // newPartition is a partition at its start: its live replicas are in sync, the first of them leads.
-func (o *op) newPartition(topic metadata.UUID, id int32, replicas []int32) *metadata.PartitionRecord {
+func (o *op) newPartition(topic kafka.UUID, id int32, replicas []int32) *metadata.PartitionRecord {
 	rec := &metadata.PartitionRecord{PartitionID: id, TopicID: topic, Replicas: replicas, Leader: metadata.NoLeader}
 	for _, r := range replicas {
 		if o.activeBroker(r) {
@@ -286,7 +266,7 @@ func (o *op) newPartition(topic metadata.UUID, id int32, replicas []int32) *meta
 // DeletedTopic is the outcome for one topic; Name is empty when an unknown id was asked for.
 type DeletedTopic struct {
 	Name    string
-	TopicID metadata.UUID
+	TopicID kafka.UUID
 	Err     *Error
 }
 
@@ -303,7 +283,7 @@ func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 	for _, name := range req.TopicNames {
 		wanted = append(wanted, kmsg.DeleteTopicsRequestTopic{Topic: new(name)})
 	}
-	names, ids := map[string]int{}, map[metadata.UUID]int{}
+	names, ids := map[string]int{}, map[kafka.UUID]int{}
 	for _, t := range wanted {
 		if t.Topic != nil {
 			names[*t.Topic]++
@@ -331,8 +311,8 @@ func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 	return o.result(true, reply)
 }
 
-func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids map[metadata.UUID]int) DeletedTopic {
-	hasID := out.TopicID != metadata.ZeroUUID
+func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids map[kafka.UUID]int) DeletedTopic {
+	hasID := out.TopicID != kafka.ZeroUUID
 	var topic *metadata.Topic
 	var ok bool
 	switch {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -128,14 +129,14 @@ func TestM045_create_topics(t *testing.T) {
 		{createRequest("x", 1, 3), ErrInvalidReplicationFactor},
 	} {
 		req := kmsg.NewPtrCreateTopicsRequest()
-		req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest("twice", 1, 1), createRequest("good", 2, 2), createRequest(MetadataTopic, 1, 1), c.t, createRequest("twice", 1, 1), createRequest("good2", -1, -1)}
+		req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest("twice", 1, 1), createRequest("good", 2, 2), createRequest(kafka.MetadataTopic, 1, 1), c.t, createRequest("twice", 1, 1), createRequest("good2", -1, -1)}
 		r := k.c.CreateTopics(k.at(), req)
 		topics := r.Reply.(CreateTopicsReply).Topics
 		var names []string
 		for _, t := range topics {
 			names = append(names, t.Name)
 		}
-		if want := []string{"good", c.t.Topic, "good2", "twice", MetadataTopic}; !slices.Equal(names, want) {
+		if want := []string{"good", c.t.Topic, "good2", "twice", kafka.MetadataTopic}; !slices.Equal(names, want) {
 			t.Errorf("order %q, want %q", names, want)
 		}
 		if !errors.Is(topics[1].Err, c.err) || topics[0].Err != nil || topics[2].Err != nil || !errors.Is(topics[3].Err, ErrInvalidRequest) || !errors.Is(topics[4].Err, ErrInvalidRequest) {
@@ -190,7 +191,7 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	_, b, c := k.topic("a", []int32{1}), k.topic("b", []int32{1}), k.topic("c", []int32{1, 2})
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.Topics = []kmsg.DeleteTopicsRequestTopic{
-		{Topic: new("a")}, {TopicID: b.ID}, {Topic: new("no")}, {TopicID: metadata.UUID{9: 9}}, {Topic: new("c"), TopicID: c.ID}, {},
+		{Topic: new("a")}, {TopicID: b.ID}, {Topic: new("no")}, {TopicID: kafka.UUID{9: 9}}, {Topic: new("c"), TopicID: c.ID}, {},
 	}
 	r := k.must(k.c.DeleteTopics(k.at(), req))
 	for i, want := range []error{nil, nil, ErrUnknownTopicOrPartition, ErrUnknownTopicID, ErrInvalidRequest, ErrInvalidRequest} {
@@ -304,7 +305,7 @@ func TestM051_elect_leaders(t *testing.T) {
 	}
 }
 
-func alterRequest(k *cluster, sender int32, topic metadata.UUID, p *metadata.Partition, isr ...int32) *kmsg.AlterPartitionRequest {
+func alterRequest(k *cluster, sender int32, topic kafka.UUID, p *metadata.Partition, isr ...int32) *kmsg.AlterPartitionRequest {
 	req := kmsg.NewPtrAlterPartitionRequest()
 	req.Version = 3
 	req.BrokerID, req.BrokerEpoch = sender, k.broker(sender).Epoch

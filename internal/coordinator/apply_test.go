@@ -6,18 +6,19 @@ import (
 	"testing/synctest"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
 // offsetsTopicImage is a cluster with __consumer_offsets under this id, its partition led by broker 2 in leader epoch 0.
-func offsetsTopicImage(t *testing.T, base *metadata.Image, remove, id metadata.UUID) (*metadata.Image, *metadata.Delta) {
+func offsetsTopicImage(t *testing.T, base *metadata.Image, remove, id kafka.UUID) (*metadata.Image, *metadata.Delta) {
 	t.Helper()
 	delta := metadata.NewDelta(base)
 	records := []metadata.Record{
-		&metadata.TopicRecord{Name: GroupTopic, TopicID: id},
+		&metadata.TopicRecord{Name: kafka.GroupTopic, TopicID: id},
 		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{2}, ISR: []int32{2}, Leader: 2},
 	}
-	if remove != metadata.ZeroUUID {
+	if remove != kafka.ZeroUUID {
 		records = append([]metadata.Record{&metadata.RemoveTopicRecord{TopicID: remove}}, records...)
 	}
 	for i, rec := range records {
@@ -37,13 +38,13 @@ func TestRemadeTopicUnloadsTheOldShards(t *testing.T) {
 				r := newTestRuntime(newMemoryPartition())
 				defer r.Close()
 				waitActive(t, r)
-				old := metadata.UUID{1}
-				before, _ := offsetsTopicImage(t, metadata.EmptyImage(), metadata.ZeroUUID, old)
+				old := kafka.UUID{1}
+				before, _ := offsetsTopicImage(t, metadata.EmptyImage(), kafka.ZeroUUID, old)
 				r.Apply(1, nil, before, nil)
 				if r.shards[0] == nil {
 					t.Fatal("the shard of the election was unloaded by an image of its own epoch")
 				}
-				after, delta := offsetsTopicImage(t, before, old, metadata.UUID{2})
+				after, delta := offsetsTopicImage(t, before, old, kafka.UUID{2})
 				if !withDelta {
 					delta = nil
 				}

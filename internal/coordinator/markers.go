@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/txn"
 )
@@ -18,7 +19,7 @@ type Marker struct {
 	Commit           bool
 	CoordinatorEpoch int32
 	Version          int16 // of the transaction
-	Partitions       []txn.TopicPartition
+	Partitions       []kafka.TopicPartition
 }
 
 // A MarkerOutcome is what became of a marker in one partition.
@@ -48,7 +49,7 @@ type markerTask struct {
 	owner      *txnRunner
 	load       int64 // which of the owner's loads
 	marker     txn.Marker
-	partitions []txn.TopicPartition
+	partitions []kafka.TopicPartition
 	tries      int
 	at         time.Time // when it is to be sent again
 }
@@ -221,7 +222,7 @@ func (m *markerSender) recall() (queued []*markerTask) {
 	clear(m.queues)
 	image := m.host.image.Load()
 	for broker, r := range m.busy {
-		leads := func(tp txn.TopicPartition) bool { leader, _ := leaderOf(image, tp); return leader == broker }
+		leads := func(tp kafka.TopicPartition) bool { leader, _ := leaderOf(image, tp); return leader == broker }
 		if !slices.ContainsFunc(r.tasks, func(t *markerTask) bool { return slices.ContainsFunc(t.partitions, leads) }) {
 			r.giveUp()
 		}
@@ -250,8 +251,8 @@ func (m *markerSender) route(ctx context.Context, t *markerTask) {
 		m.again(t, t.partitions)
 		return
 	}
-	byLeader := map[int32][]txn.TopicPartition{}
-	var gone, leaderless []txn.TopicPartition
+	byLeader := map[int32][]kafka.TopicPartition{}
+	var gone, leaderless []kafka.TopicPartition
 	for _, tp := range t.partitions {
 		switch leader, exists := leaderOf(image, tp); {
 		case !exists:
@@ -276,7 +277,7 @@ func (m *markerSender) route(ctx context.Context, t *markerTask) {
 	}
 }
 
-func leaderOf(image *metadata.Image, tp txn.TopicPartition) (leader int32, exists bool) {
+func leaderOf(image *metadata.Image, tp kafka.TopicPartition) (leader int32, exists bool) {
 	state, ok := image.Partition(tp.Topic, tp.Partition)
 	if !ok {
 		return -1, false
@@ -285,7 +286,7 @@ func leaderOf(image *metadata.Image, tp txn.TopicPartition) (leader int32, exist
 }
 
 // again has a task sent later, for these of its partitions.
-func (m *markerSender) again(t *markerTask, partitions []txn.TopicPartition) {
+func (m *markerSender) again(t *markerTask, partitions []kafka.TopicPartition) {
 	part := *t
 	part.partitions = partitions
 	part.at = m.host.now().Add(backoff.After(t.tries, markerPause, maxMarkerPause))
@@ -297,7 +298,7 @@ func (m *markerSender) again(t *markerTask, partitions []txn.TopicPartition) {
 func (m *markerSender) settle(ctx context.Context, r markerResult) {
 	delete(m.busy, r.broker)
 	for i, t := range r.tasks {
-		var written, retry []txn.TopicPartition
+		var written, retry []kafka.TopicPartition
 		refused := false
 		for k, tp := range t.partitions {
 			outcome := MarkerRetry
@@ -336,7 +337,7 @@ func (t *markerTask) ended() bool {
 	}
 }
 
-func (t *markerTask) written(ctx context.Context, partitions []txn.TopicPartition) {
+func (t *markerTask) written(ctx context.Context, partitions []kafka.TopicPartition) {
 	t.tell(ctx, func(r *txnRunner) { r.shard.MarkersWritten(r.now(), t.marker, partitions) })
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
@@ -36,9 +37,9 @@ func newReplicas(t *testing.T, fs vfs.FS) (*replica.Manager, *log.Dirs) {
 // offsetsLedBy is a cluster whose __consumer_offsets has one partition, on brokers 1 and 2.
 func offsetsLedBy(t *testing.T, leader, epoch int32) *metadata.Image {
 	t.Helper()
-	delta, id, both := metadata.NewDelta(metadata.EmptyImage()), metadata.UUID{1}, []int32{1, 2}
+	delta, id, both := metadata.NewDelta(metadata.EmptyImage()), kafka.UUID{1}, []int32{1, 2}
 	for i, rec := range []metadata.Record{
-		&metadata.TopicRecord{Name: GroupTopic, TopicID: id},
+		&metadata.TopicRecord{Name: kafka.GroupTopic, TopicID: id},
 		&metadata.PartitionRecord{TopicID: id, Replicas: both, ISR: both, Leader: leader, LeaderEpoch: epoch, PartitionEpoch: epoch},
 	} {
 		if err := delta.Replay(rec, int64(i)); err != nil {
@@ -62,7 +63,7 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 		answered := make(chan error, 1)
 		go func() {
 			req := commitOf("g", 0, 5, 3)
-			req.Topics[0].Topic = GroupTopic // the only one there is
+			req.Topics[0].Topic = kafka.GroupTopic // the only one there is
 			reply, err := r.OffsetCommit(t.Context(), req)
 			if err == nil {
 				err = commitError(reply)
@@ -72,7 +73,7 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 		synctest.Wait()
 
 		replicas.Apply(following, nil)
-		l, _ := dirs.Log(GroupTopic, 0)
+		l, _ := dirs.Log(kafka.GroupTopic, 0)
 		if err := l.TruncateTo(0, "diverged"); err != nil {
 			t.Fatal(err)
 		}
@@ -102,17 +103,17 @@ func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
 		replicas, _ := newReplicas(t, fault)
 		r := New(Options{Logger: slog.New(slog.DiscardHandler)})
 		defer r.Close()
-		fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: GroupTopic, Count: -1})
+		fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: kafka.GroupTopic, Count: -1})
 		img := offsetsLedBy(t, 1, 0)
 		replicas.Apply(img, nil)
 		r.Apply(1, replicas, img, nil)
-		if _, err := replicas.Partition(GroupTopic, 0); !log.IsFull(err) {
+		if _, err := replicas.Partition(kafka.GroupTopic, 0); !log.IsFull(err) {
 			t.Fatalf("on a full disk: %v", err)
 		}
 		fault.Clear()
 		<-time.After(2 * time.Second) // of the bubble's clock: the replicas try again
 		synctest.Wait()
-		if _, err := replicas.Partition(GroupTopic, 0); err != nil {
+		if _, err := replicas.Partition(kafka.GroupTopic, 0); err != nil {
 			t.Fatal(err)
 		}
 

@@ -10,12 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 )
-
-// GroupTopic is the internal topic that holds groups and committed offsets.
-const GroupTopic = "__consumer_offsets"
 
 // Options of a Runtime.
 type Options struct {
@@ -41,7 +39,7 @@ func New(opts Options) *Runtime {
 	}
 	r := &Runtime{config: opts.Config}
 	r.host = newHost(kind[*group.Shard, group.Record]{
-		topic: GroupTopic, make: func() *group.Shard { return group.NewShard(opts.Config) },
+		topic: kafka.GroupTopic, make: func() *group.Shard { return group.NewShard(opts.Config) },
 		encode: group.EncodeRecord, decode: decodeGroupRecord, timeout: opts.CommitTimeout, watch: r.watchLoad,
 		before: func(s *group.Shard) {
 			if image := r.image.Load(); image != nil {

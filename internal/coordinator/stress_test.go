@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -231,7 +232,7 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		b := record.NewBuilder(record.BuilderOptions{})
-		gone, kept := [16]byte{15: 9}, metadata.UUID{15: 7}
+		gone, kept := [16]byte{15: 9}, kafka.UUID{15: 7}
 		for i, c := range []group.OffsetCommitRecord{
 			{Group: "g", Topic: "t", Partition: 0, Value: &group.OffsetCommitValue{Offset: 1, TopicID: gone, ExpireTimestamp: -1}},
 			{Group: "g", Topic: "t", Partition: 1, Value: &group.OffsetCommitValue{Offset: 2, TopicID: kept, ExpireTimestamp: -1}},

@@ -7,14 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/txn"
 )
-
-// TransactionTopic is the internal topic that holds transactional ids.
-const TransactionTopic = "__transaction_state"
 
 // TransactionOptions of a Transactions.
 type TransactionOptions struct {
@@ -47,7 +45,7 @@ func NewTransactions(opts TransactionOptions) *Transactions {
 	}
 	t := &Transactions{opts: opts}
 	t.host = newHost(kind[*txn.Shard, *txn.Record]{
-		topic: TransactionTopic, make: func() *txn.Shard { return txn.NewShard(opts.Config) },
+		topic: kafka.TransactionTopic, make: func() *txn.Shard { return txn.NewShard(opts.Config) },
 		encode: txn.EncodeRecord, decode: txn.DecodeRecord, timeout: opts.CommitTimeout,
 		before: func(s *txn.Shard) { s.SetLevel(int16(t.level.Load())) },
 		after: func(r *runner[*txn.Shard, *txn.Record]) {

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
@@ -66,9 +67,9 @@ func (l *leaders) taken() []string {
 func imageOf(t *testing.T, leaders ...int32) *metadata.Image {
 	t.Helper()
 	delta := metadata.NewDelta(metadata.EmptyImage())
-	records := []metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureTransaction, FeatureLevel: 2}, &metadata.TopicRecord{Name: "t", TopicID: metadata.UUID{7}}}
+	records := []metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureTransaction, FeatureLevel: 2}, &metadata.TopicRecord{Name: "t", TopicID: kafka.UUID{7}}}
 	for i, leader := range leaders {
-		records = append(records, &metadata.PartitionRecord{PartitionID: int32(i), TopicID: metadata.UUID{7}, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: leader})
+		records = append(records, &metadata.PartitionRecord{PartitionID: int32(i), TopicID: kafka.UUID{7}, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: leader})
 	}
 	for i, rec := range records {
 		if err := delta.Replay(rec, int64(i)); err != nil {
@@ -101,11 +102,11 @@ func mustInit(t *testing.T, tx *Transactions, id string) *txn.InitReply {
 	return reply
 }
 
-func both() []txn.TopicPartition {
-	return []txn.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}
+func both() []kafka.TopicPartition {
+	return []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}
 }
 
-func mustAddAndEnd(t *testing.T, tx *Transactions, id string, p *txn.InitReply, partitions ...txn.TopicPartition) *txn.EndReply {
+func mustAddAndEnd(t *testing.T, tx *Transactions, id string, p *txn.InitReply, partitions ...kafka.TopicPartition) *txn.EndReply {
 	t.Helper()
 	added, err := tx.AddPartitions(t.Context(), txn.AddRequest{ID: id, ProducerID: p.ProducerID, ProducerEpoch: p.ProducerEpoch, Version: txn.Version2, Partitions: partitions})
 	if err != nil || added.Err != nil {
@@ -166,7 +167,7 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 		}
 		p := mustInit(t, tx, "gone")
 		down = true
-		mustAddAndEnd(t, tx, "gone", p, append(both(), txn.TopicPartition{Topic: "deleted"})...)
+		mustAddAndEnd(t, tx, "gone", p, append(both(), kafka.TopicPartition{Topic: "deleted"})...)
 		synctest.Wait()
 		if got := stateOf(t, tx, "gone"); got != "CompleteCommit" {
 			t.Errorf("with a partition that is no more: %s", got)

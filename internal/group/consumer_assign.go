@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // The assignors of the server, by the names that members may ask for.
@@ -33,7 +35,7 @@ type assignee struct {
 }
 
 // An ownedSet is the partitions of one member.
-type ownedSet map[partitionID]struct{}
+type ownedSet map[kafka.TopicIDPartition]struct{}
 
 // assignRange gives each subscriber of a topic a run of its partitions, the first ones one more where they do not
 // divide: static members by instance id, then the others by member id. It looks at nothing that was.
@@ -70,7 +72,7 @@ func assignRange(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 				n++
 			}
 			for range n {
-				target[i][partitionID{topic, next}] = struct{}{}
+				target[i][kafka.TopicIDPartition{TopicID: topic, Partition: next}] = struct{}{}
 				next++
 			}
 		}
@@ -105,7 +107,7 @@ func assignAlike(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	left := ownedSet{}
 	for _, topic := range members[0].topics {
 		for p := range partitions[topic] {
-			left[partitionID{topic, p}] = struct{}{}
+			left[kafka.TopicIDPartition{TopicID: topic, Partition: p}] = struct{}{}
 		}
 	}
 	order := byID(members)
@@ -174,39 +176,39 @@ func assignMixed(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 			m.subscribers[topic] = append(m.subscribers[topic], i)
 		}
 	}
-	left := map[partitionID]struct{}{}
+	left := map[kafka.TopicIDPartition]struct{}{}
 	for topic := range m.subscribers {
 		for p := range partitions[topic] {
-			left[partitionID{topic, p}] = struct{}{}
+			left[kafka.TopicIDPartition{TopicID: topic, Partition: p}] = struct{}{}
 		}
 	}
 	for _, i := range m.order {
 		for p := range eachPartition(members[i].had) {
 			_, ok := left[p]
-			if _, subscribed := slices.BinarySearchFunc(members[i].topics, p.topic, func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) }); ok && subscribed {
+			if _, subscribed := slices.BinarySearchFunc(members[i].topics, [16]byte(p.TopicID), func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) }); ok && subscribed {
 				m.give(i, p)
 				delete(left, p)
 			}
 		}
 	}
 	for p := range eachPartition(listOf(left)) {
-		m.give(slices.MinFunc(m.subscribers[p.topic], func(a, b int) int { return cmp.Compare(len(m.target[a]), len(m.target[b])) }), p)
+		m.give(slices.MinFunc(m.subscribers[p.TopicID], func(a, b int) int { return cmp.Compare(len(m.target[a]), len(m.target[b])) }), p)
 	}
 	for m.level() {
 	}
 	return m.target
 }
 
-func (m *mixed) give(to int, p partitionID) {
+func (m *mixed) give(to int, p kafka.TopicIDPartition) {
 	m.target[to][p] = struct{}{}
-	m.has[to][p.topic]++
+	m.has[to][p.TopicID]++
 }
 
 // move hands the last partition of a topic that from has to another member.
 func (m *mixed) move(from, to int, topic [16]byte) {
-	last := partitionID{topic, -1}
+	last := kafka.TopicIDPartition{TopicID: topic, Partition: -1}
 	for p := range m.target[from] {
-		if p.topic == topic && p.partition > last.partition {
+		if p.TopicID == topic && p.Partition > last.Partition {
 			last = p
 		}
 	}

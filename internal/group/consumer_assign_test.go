@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -70,12 +71,12 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 		plain := func() []ownedSet { return assignors[assignor](members, map[[16]byte]int32{T: n, U: n}) }
 		aligned := func() []ownedSet {
 			sets := plain()
-			alignRacks(members, sets, assignor == assignorRange, func(p partitionID) []string { return replicas[p.partition] })
+			alignRacks(members, sets, assignor == assignorRange, func(p kafka.TopicIDPartition) []string { return replicas[p.Partition] })
 			return sets
 		}
 		near := func(i int, set ownedSet) (n int) {
 			for p := range set {
-				if slices.Contains(replicas[p.partition], members[i].rack) {
+				if slices.Contains(replicas[p.Partition], members[i].rack) {
 					n++
 				}
 			}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Groups move between the protocols while members of both are in them (KIP-848): a classic group takes in a member of the
@@ -88,7 +90,7 @@ func (s *Shard) byIDs(named map[string][]int32) ownership {
 			continue
 		}
 		for _, p := range partitions {
-			o[partitionID{topic.ID, p}] = 0
+			o[kafka.TopicIDPartition{TopicID: topic.ID, Partition: p}] = 0
 		}
 	}
 	return o
@@ -117,7 +119,7 @@ func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
 			beforeAssigned = append(beforeAssigned, claim{i, sub.owned})
 		}
 	}
-	taken := map[partitionID]bool{}
+	taken := map[kafka.TopicIDPartition]bool{}
 	for _, c := range slices.Concat(sinceAssigned, assigned, beforeAssigned) {
 		for p := range s.byIDs(c.partitions) {
 			if !taken[p] {
@@ -411,7 +413,7 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	if current.State == memberUnreleased {
 		subscribed := s.subscriptionOf(g, m)
 		for p := range eachPartition(g.targetOf(req.MemberID)) {
-			if _, taken := g.owners[p]; !taken && subscribed(p.topic) {
+			if _, taken := g.owners[p]; !taken && subscribed(p.TopicID) {
 				step = true
 			}
 		}

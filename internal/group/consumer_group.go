@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -24,19 +25,13 @@ type consumerGroup struct {
 	oldHash  *shard.Table[struct{}, struct{}] // a ConsumerPartitionsRecord is there
 
 	// What follows from the newest state.
-	owners     map[partitionID]string // who has a partition, or has not yet let go of it
-	instances  map[string]string      // member ids of static members
-	byTopic    map[string]int         // how many members name a topic
-	byRegex    map[string]int         // how many have a regular expression
-	assignors  map[string]int         // how many prefer an assignor
-	classic    int                    // members that speak the classic protocol
-	unfinished int                    // members that are revoking or waiting
-}
-
-// A partitionID names a partition by its topic's id, as assignments do.
-type partitionID struct {
-	topic     [16]byte
-	partition int32
+	owners     map[kafka.TopicIDPartition]string // who has a partition, or has not yet let go of it
+	instances  map[string]string                 // member ids of static members
+	byTopic    map[string]int                    // how many members name a topic
+	byRegex    map[string]int                    // how many have a regular expression
+	assignors  map[string]int                    // how many prefer an assignor
+	classic    int                               // members that speak the classic protocol
+	unfinished int                               // members that are revoking or waiting
 }
 
 // firstConsumerEpoch is the epoch of a group, and of its target, before the first one is written (KAFKA-20268).
@@ -47,7 +42,7 @@ func newConsumerGroup(id string, h *shard.Account) *consumerGroup {
 		id:     id,
 		epoch:  shard.NewTable(shard.Watch[struct{}, *ConsumerGroupValue]{}),
 		target: shard.NewTable(shard.Watch[struct{}, *ConsumerTargetValue]{}), oldHash: shard.NewTable(shard.Watch[struct{}, struct{}]{}),
-		owners: map[partitionID]string{}, instances: map[string]string{}, byTopic: map[string]int{}, byRegex: map[string]int{}, assignors: map[string]int{},
+		owners: map[kafka.TopicIDPartition]string{}, instances: map[string]string{}, byTopic: map[string]int{}, byRegex: map[string]int{}, assignors: map[string]int{},
 	}
 	g.members = shard.NewTable(shard.Watch[string, *ConsumerMemberValue]{
 		Changed: func(id string, was, is shard.Value[*ConsumerMemberValue]) {
@@ -129,11 +124,11 @@ func (g *consumerGroup) disown(id string, v *ConsumerCurrentValue) {
 }
 
 // eachPartition goes through the partitions of a list, in its order.
-func eachPartition(list []TopicPartitions) func(func(partitionID) bool) {
-	return func(yield func(partitionID) bool) {
+func eachPartition(list []TopicPartitions) func(func(kafka.TopicIDPartition) bool) {
+	return func(yield func(kafka.TopicIDPartition) bool) {
 		for _, t := range list {
 			for _, partition := range t.Partitions {
-				if !yield(partitionID{t.TopicID, partition}) {
+				if !yield(kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}) {
 					return
 				}
 			}
@@ -324,7 +319,7 @@ func assignedBytes(list []TopicPartitions) int64 {
 }
 
 // An ownership is partitions with the epochs in which a member got them.
-type ownership map[partitionID]int32
+type ownership map[kafka.TopicIDPartition]int32
 
 // ownershipOf reads what a member has. Where epochs are not written, each partition counts as of the member's own.
 func ownershipOf(list []TopicPartitions, epoch int32) ownership {
@@ -335,7 +330,7 @@ func ownershipOf(list []TopicPartitions, epoch int32) ownership {
 			if t.Epochs != nil {
 				at = t.Epochs[i]
 			}
-			o[partitionID{t.TopicID, partition}] = at
+			o[kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}] = at
 		}
 	}
 	return o
@@ -348,35 +343,35 @@ func (o ownership) list() []TopicPartitions {
 		t := &list[i]
 		t.Epochs = make([]int32, len(t.Partitions))
 		for k, partition := range t.Partitions {
-			t.Epochs[k] = o[partitionID{t.TopicID, partition}]
+			t.Epochs[k] = o[kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}]
 		}
 	}
 	return list
 }
 
 // listOf sorts a set of partitions and gathers them by topic.
-func listOf[V any](set map[partitionID]V) []TopicPartitions {
-	all := make([]partitionID, 0, len(set))
+func listOf[V any](set map[kafka.TopicIDPartition]V) []TopicPartitions {
+	all := make([]kafka.TopicIDPartition, 0, len(set))
 	for p := range set {
 		all = append(all, p)
 	}
 	slices.SortFunc(all, comparePartitions)
 	var list []TopicPartitions
 	for _, p := range all {
-		if n := len(list); n == 0 || list[n-1].TopicID != p.topic {
-			list = append(list, TopicPartitions{TopicID: p.topic})
+		if n := len(list); n == 0 || list[n-1].TopicID != p.TopicID {
+			list = append(list, TopicPartitions{TopicID: p.TopicID})
 		}
 		last := &list[len(list)-1]
-		last.Partitions = append(last.Partitions, p.partition)
+		last.Partitions = append(last.Partitions, p.Partition)
 	}
 	return list
 }
 
-func comparePartitions(a, b partitionID) int {
-	if c := bytes.Compare(a.topic[:], b.topic[:]); c != 0 {
+func comparePartitions(a, b kafka.TopicIDPartition) int {
+	if c := bytes.Compare(a.TopicID[:], b.TopicID[:]); c != 0 {
 		return c
 	}
-	return int(a.partition) - int(b.partition)
+	return int(a.Partition) - int(b.Partition)
 }
 
 func samePartitions(a, b []TopicPartitions) bool {

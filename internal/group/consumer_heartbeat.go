@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -275,11 +276,11 @@ func (b *beat) current() *ConsumerCurrentValue {
 	return b.g.currentOf(b.id)
 }
 
-func (b *beat) owned() map[partitionID]struct{} {
-	owned := map[partitionID]struct{}{}
+func (b *beat) owned() map[kafka.TopicIDPartition]struct{} {
+	owned := map[kafka.TopicIDPartition]struct{}{}
 	for _, t := range b.req.Topics {
 		for _, partition := range t.Partitions {
-			owned[partitionID{t.TopicID, partition}] = struct{}{}
+			owned[kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}] = struct{}{}
 		}
 	}
 	return owned
@@ -557,7 +558,7 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 		member: b.id, current: current, target: b.target, targetEpoch: b.targetEpoch,
 		owned: b.owned(), ownedKnown: req.Topics != nil, changed: b.changed && b.known != nil,
 		subscribed: b.s.subscriptionOf(g, b.member),
-		owner: func(p partitionID) (string, bool) {
+		owner: func(p kafka.TopicIDPartition) (string, bool) {
 			owner, ok := g.owners[p]
 			if ok && owner == b.replaced {
 				owner = b.id

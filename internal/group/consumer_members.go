@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -307,9 +308,9 @@ func (s *Shard) topicHash(topic *metadata.Topic) []byte {
 }
 
 // partitionRacks are the racks that have a replica of a partition, sorted.
-func (s *Shard) partitionRacks(id partitionID) []string {
-	if topic, ok := s.image.TopicByID(id.topic); ok {
-		if p, ok := topic.Partition(id.partition); ok {
+func (s *Shard) partitionRacks(id kafka.TopicIDPartition) []string {
+	if topic, ok := s.image.TopicByID(id.TopicID); ok {
+		if p, ok := topic.Partition(id.Partition); ok {
 			return s.racksOf(p.Replicas)
 		}
 	}

@@ -1,5 +1,7 @@
 package group
 
+import "github.com/stelelog/stele/internal/kafka"
+
 // checkConsumerCommitter decides whether a commit comes from a member of a consumer group as it is now. One of an earlier
 // epoch counts for partitions that the member had in that epoch, and still has (KIP-1251).
 func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
@@ -40,7 +42,7 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 			id = topic.ID
 		}
 		for _, p := range t.Partitions {
-			if since, ok := has[partitionID{id, p.Partition}]; !ok || since > c.generation {
+			if since, ok := has[kafka.TopicIDPartition{TopicID: id, Partition: p.Partition}]; !ok || since > c.generation {
 				return stale
 			}
 		}

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // alignRacks lets members exchange partitions of the same topic wherever more of them then have a replica in their
@@ -11,11 +13,11 @@ import (
 // balance comes first, then racks, then stickiness, as in the clients' assignors (KIP-881).
 //
 // With copartitioned, topics that were dealt out alike stay so: joins rely on it under the range assignor.
-func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racksOf func(partitionID) []string) {
+func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racksOf func(kafka.TopicIDPartition) []string) {
 	if !slices.ContainsFunc(members, func(m assignee) bool { return m.rack != "" }) {
 		return
 	}
-	owners, kept := map[partitionID]int{}, map[partitionID]bool{}
+	owners, kept := map[kafka.TopicIDPartition]int{}, map[kafka.TopicIDPartition]bool{}
 	for i, set := range target {
 		for p := range set {
 			owners[p] = i
@@ -30,7 +32,7 @@ func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racks
 		x := rackExchange{members: members, target: target, topics: topics, byKey: map[string]*rackClass{}}
 		for _, stays := range []bool{true, false} { // what moves anyway comes last, and so is exchanged first
 			for _, partition := range topics[0].Partitions {
-				if p := (partitionID{topics[0].TopicID, partition}); kept[p] == stays {
+				if p := (kafka.TopicIDPartition{TopicID: topics[0].TopicID, Partition: partition}); kept[p] == stays {
 					x.put(holding{owners[p], partition}, commonRacks(topics, partition, racksOf))
 				}
 			}
@@ -41,14 +43,14 @@ func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racks
 }
 
 // bundles are the topics whose partitions of one number are to stay together.
-func bundles(owners map[partitionID]int, copartitioned bool) map[string][]TopicPartitions {
+func bundles(owners map[kafka.TopicIDPartition]int, copartitioned bool) map[string][]TopicPartitions {
 	all := map[string][]TopicPartitions{}
 	for _, t := range listOf(owners) {
 		key := string(t.TopicID[:])
 		if copartitioned {
 			dealt := make([]int, len(t.Partitions))
 			for i, partition := range t.Partitions {
-				dealt[i] = owners[partitionID{t.TopicID, partition}]
+				dealt[i] = owners[kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}]
 			}
 			key = fmt.Sprint(dealt)
 		}
@@ -58,10 +60,10 @@ func bundles(owners map[partitionID]int, copartitioned bool) map[string][]TopicP
 }
 
 // commonRacks are the racks in which each of the topics has a replica of the partition.
-func commonRacks(topics []TopicPartitions, partition int32, racksOf func(partitionID) []string) []string {
-	common := slices.Clone(racksOf(partitionID{topics[0].TopicID, partition}))
+func commonRacks(topics []TopicPartitions, partition int32, racksOf func(kafka.TopicIDPartition) []string) []string {
+	common := slices.Clone(racksOf(kafka.TopicIDPartition{TopicID: topics[0].TopicID, Partition: partition}))
 	for _, t := range topics[1:] {
-		racks := racksOf(partitionID{t.TopicID, partition})
+		racks := racksOf(kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition})
 		common = slices.DeleteFunc(common, func(rack string) bool { return !slices.Contains(racks, rack) })
 	}
 	return common
@@ -128,7 +130,7 @@ func (x *rackExchange) improve() (improved bool) {
 
 func (x *rackExchange) hand(h holding, to int, replicas []string) {
 	for _, t := range x.topics {
-		p := partitionID{t.TopicID, h.partition}
+		p := kafka.TopicIDPartition{TopicID: t.TopicID, Partition: h.partition}
 		delete(x.target[h.member], p)
 		x.target[to][p] = struct{}{}
 	}

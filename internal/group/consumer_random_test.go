@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A randomMember is a client of the consumer protocol that mostly does as it should.
@@ -73,7 +75,7 @@ func (m *randomMember) take(reply *ConsumerHeartbeatReply) {
 // workedOnByOne fails when two members that the group knows work on one partition.
 func workedOnByOne(t *testing.T, seed uint64, r *rig, members []*randomMember) {
 	t.Helper()
-	workers := map[partitionID]string{}
+	workers := map[kafka.TopicIDPartition]string{}
 	g := r.s.replicated.consumers["g"]
 	for _, m := range members {
 		if _, known := g.member(m.id); !known || !m.joined {
@@ -81,7 +83,7 @@ func workedOnByOne(t *testing.T, seed uint64, r *rig, members []*randomMember) {
 		}
 		for p := range eachPartition(m.owned) {
 			if other, taken := workers[p]; taken {
-				t.Fatalf("seed %d: %s and %s both work on %s-%d", seed, other, m.id, topicName(p.topic), p.partition)
+				t.Fatalf("seed %d: %s and %s both work on %s-%d", seed, other, m.id, topicName(p.TopicID), p.Partition)
 			}
 			workers[p] = m.id
 		}

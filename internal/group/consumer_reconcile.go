@@ -1,5 +1,7 @@
 package group
 
+import "github.com/stelelog/stele/internal/kafka"
+
 // A reconciliation is one member's step from what it has towards its target.
 type reconciliation struct {
 	member      string
@@ -7,13 +9,13 @@ type reconciliation struct {
 	target      []TopicPartitions
 	targetEpoch int32
 	// owned is what the member says it has; ownedKnown is false when it says nothing, which acknowledges nothing.
-	owned      map[partitionID]struct{}
+	owned      map[kafka.TopicIDPartition]struct{}
 	ownedKnown bool
 	// subscribed says whether the member subscribes to a topic that exists; changed, that its subscription is
 	// another than at its last heartbeat.
 	subscribed func(topic [16]byte) bool
 	changed    bool
-	owner      func(partitionID) (string, bool)
+	owner      func(kafka.TopicIDPartition) (string, bool)
 }
 
 // next is what the member has from now on: the same value when nothing changes.
@@ -60,7 +62,7 @@ func (r *reconciliation) drop() *ConsumerCurrentValue {
 	c := r.current
 	keep, revoke := ownership{}, ownership{}
 	for p, epoch := range ownershipOf(c.Assigned, c.Epoch) {
-		if r.subscribed(p.topic) {
+		if r.subscribed(p.TopicID) {
 			keep[p] = epoch
 		} else {
 			revoke[p] = epoch
@@ -80,9 +82,9 @@ func (r *reconciliation) drop() *ConsumerCurrentValue {
 
 func (r *reconciliation) compute() *ConsumerCurrentValue {
 	c := r.current
-	goal := map[partitionID]struct{}{}
+	goal := map[kafka.TopicIDPartition]struct{}{}
 	for p := range eachPartition(r.target) {
-		if r.subscribed(p.topic) {
+		if r.subscribed(p.TopicID) {
 			goal[p] = struct{}{}
 		}
 	}

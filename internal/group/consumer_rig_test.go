@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -34,7 +35,7 @@ func (r *rig) setTopics(words []string) {
 		name, count, _ := strings.Cut(word, ":")
 		n := int32(0)
 		_, _ = fmt.Sscanf(count, "%d", &n)
-		id := metadata.UUID(idOf(name))
+		id := kafka.UUID(idOf(name))
 		replay(&metadata.TopicRecord{Name: name, TopicID: id})
 		for p := range n {
 			replay(&metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1})
@@ -169,7 +170,7 @@ func assignmentWords(b []byte) string {
 	set := ownedSet{}
 	for topic, partitions := range named {
 		for _, p := range partitions {
-			set[partitionID{idOf(topic), p}] = struct{}{}
+			set[kafka.TopicIDPartition{TopicID: idOf(topic), Partition: p}] = struct{}{}
 		}
 	}
 	return partitionWords(listOf(set))
@@ -277,7 +278,7 @@ func (r *rig) checkConsumers() {
 		if target > epoch {
 			panic(fmt.Sprintf("%s: target epoch %d above group epoch %d\n%s", id, target, epoch, r.out.String()))
 		}
-		owners := map[partitionID]string{}
+		owners := map[kafka.TopicIDPartition]string{}
 		for _, member := range sortedKeys(g.currents.Newest()) {
 			v := g.currentOf(member)
 			if v.Epoch > target {
@@ -286,11 +287,11 @@ func (r *rig) checkConsumers() {
 			for _, list := range [][]TopicPartitions{v.Assigned, v.Revoking} {
 				for p := range eachPartition(list) {
 					if other, taken := owners[p]; taken {
-						panic(fmt.Sprintf("%s: %s-%d belongs to %s and to %s\n%s", id, topicName(p.topic), p.partition, other, member, r.out.String()))
+						panic(fmt.Sprintf("%s: %s-%d belongs to %s and to %s\n%s", id, topicName(p.TopicID), p.Partition, other, member, r.out.String()))
 					}
 					owners[p] = member
 					if g.owners[p] != member {
-						panic(fmt.Sprintf("%s: the owner of %s-%d is %s, and counts as %s", id, topicName(p.topic), p.partition, member, g.owners[p]))
+						panic(fmt.Sprintf("%s: the owner of %s-%d is %s, and counts as %s", id, topicName(p.TopicID), p.Partition, member, g.owners[p]))
 					}
 				}
 			}

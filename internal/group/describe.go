@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -64,7 +65,7 @@ func (s *Shard) simpleGroup(id string) bool {
 	t := s.replicated.offsets[id]
 	found := false
 	if t != nil {
-		t.CommittedKeys(func(TopicPartition) { found = true })
+		t.CommittedKeys(func(kafka.TopicPartition) { found = true })
 	}
 	return found || len(s.replicated.open[id]) > 0
 }

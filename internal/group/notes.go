@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -121,13 +122,13 @@ const epochlessEvery = int64(time.Hour / time.Millisecond)
 
 // reminderDue says whether a partition's moment in the hour lies between two commits. Each has its own, or the reminders
 // of all would be a storm on the full hour.
-func reminderDue(group string, tp TopicPartition, before, now int64) bool {
+func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool {
 	phase := int64(crc32.ChecksumIEEE([]byte(group+tp.Topic))) + int64(tp.Partition)*61_000
 	return (before+phase)/epochlessEvery != (now+phase)/epochlessEvery
 }
 
 // noteCommit tells what is remarkable about a commit that is about to be written.
-func (s *Shard) noteCommit(fx *Effects, c committer, tp TopicPartition, v *OffsetCommitValue) {
+func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
 	emit := func(reason ledger.Reason, info ledger.Payload) {
 		fx.Notes = append(fx.Notes, ledger.Entry{
@@ -153,7 +154,7 @@ func (s *Shard) actorOf(c committer) string {
 }
 
 // removeOffset writes the tombstone of an offset, and tells what it was: nothing else will remember.
-func (s *Shard) removeOffset(fx *Effects, group string, tp TopicPartition, reason ledger.Reason, cause string) {
+func (s *Shard) removeOffset(fx *Effects, group string, tp kafka.TopicPartition, reason ledger.Reason, cause string) {
 	if old, ok := s.replicated.offset(group, tp); ok {
 		fx.Notes = append(fx.Notes, ledger.Entry{
 			Group: group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Cause: cause,

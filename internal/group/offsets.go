@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/saturate"
 )
@@ -95,7 +96,7 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 			if err == nil {
 				more := offsetBytes(c.group, t.Topic, value)
 				// A pending offset is held in addition to the stored one.
-				if old, ok := s.replicated.offset(c.group, TopicPartition{t.Topic, p.Partition}); ok && !c.transactional {
+				if old, ok := s.replicated.offset(c.group, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}); ok && !c.transactional {
 					more -= offsetBytes(c.group, t.Topic, old.OffsetCommitValue)
 				}
 				if adds += max(more, 0); more > 0 && !s.held.Admits(client, adds) {
@@ -106,7 +107,7 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 			if err != nil {
 				continue
 			}
-			s.noteCommit(fx, c, TopicPartition{t.Topic, p.Partition}, value)
+			s.noteCommit(fx, c, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}, value)
 			fx.Append(&OffsetCommitRecord{Group: c.group, Topic: t.Topic, Partition: p.Partition, Value: value})
 		}
 		reply.Topics[i] = CommittedTopic{t.Topic, t.TopicID, results}
@@ -199,7 +200,7 @@ func (s *Shard) FetchCommitted(req FetchRequest) *FetchReply {
 	if err := s.checkFetcher(req); err != nil {
 		return &FetchReply{Group: req.Group, Err: err}
 	}
-	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset, func(TopicPartition) bool { return false })
+	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset, func(kafka.TopicPartition) bool { return false })
 }
 
 // FetchStable reads offsets for a client that requires stable ones: the newest, once every write so far is
@@ -210,24 +211,24 @@ func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
 		fx.ReplyAfterCommit(to, &FetchReply{Group: req.Group, Err: err})
 		return fx
 	}
-	newestKeys := func(t *offsetTable, f func(TopicPartition)) {
+	newestKeys := func(t *offsetTable, f func(kafka.TopicPartition)) {
 		for tp := range t.Newest() {
 			f(tp)
 		}
 	}
-	fx.ReplyAfterCommit(to, s.fetch(req, newestKeys, s.replicated.offset, func(tp TopicPartition) bool {
+	fx.ReplyAfterCommit(to, s.fetch(req, newestKeys, s.replicated.offset, func(tp kafka.TopicPartition) bool {
 		return s.replicated.isOpen(req.Group, tp)
 	}))
 	return fx
 }
 
-func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(TopicPartition)),
-	offset func(string, TopicPartition) (offsetEntry, bool), unstable func(TopicPartition) bool) *FetchReply {
+func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.TopicPartition)),
+	offset func(string, kafka.TopicPartition) (offsetEntry, bool), unstable func(kafka.TopicPartition) bool) *FetchReply {
 	topics := req.Topics
 	if req.All {
-		var all []TopicPartition
+		var all []kafka.TopicPartition
 		if t := s.replicated.offsets[req.Group]; t != nil {
-			keys(t, func(tp TopicPartition) { all = append(all, tp) })
+			keys(t, func(tp kafka.TopicPartition) { all = append(all, tp) })
 		}
 		topics = byTopic(all)
 	}
@@ -235,7 +236,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(TopicPartit
 	for i, t := range topics {
 		f := FetchedTopic{Topic: t.Topic, TopicID: t.TopicID, Partitions: make([]FetchedPartition, len(t.Partitions))}
 		for k, partition := range t.Partitions {
-			tp := TopicPartition{t.Topic, partition}
+			tp := kafka.TopicPartition{Topic: t.Topic, Partition: partition}
 			p := FetchedPartition{Partition: partition, Offset: -1, LeaderEpoch: -1}
 			entry, ok := offset(req.Group, tp)
 			switch {
@@ -255,7 +256,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(TopicPartit
 }
 
 // byTopic sorts partitions and gathers them by topic.
-func byTopic(partitions []TopicPartition) []FetchTopic {
+func byTopic(partitions []kafka.TopicPartition) []FetchTopic {
 	sortPartitions(partitions)
 	var topics []FetchTopic
 	for _, tp := range partitions {
@@ -268,8 +269,8 @@ func byTopic(partitions []TopicPartition) []FetchTopic {
 	return topics
 }
 
-func sortPartitions(partitions []TopicPartition) {
-	slices.SortFunc(partitions, func(a, b TopicPartition) int {
+func sortPartitions(partitions []kafka.TopicPartition) {
+	slices.SortFunc(partitions, func(a, b kafka.TopicPartition) int {
 		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
 			return c
 		}
@@ -309,7 +310,7 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 				results[k].Err = ErrGroupSubscribedToTopic
 				continue
 			}
-			tp := TopicPartition{t.Topic, p.Partition}
+			tp := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			_, stored := s.replicated.offset(req.Group, tp)
 			if stored || s.replicated.isOpen(req.Group, tp) {
 				s.removeOffset(&fx, req.Group, tp, ledger.OffsetDeleted, "")
@@ -321,13 +322,13 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 	return fx
 }
 
-func offsetTombstone(group string, tp TopicPartition) *OffsetCommitRecord {
+func offsetTombstone(group string, tp kafka.TopicPartition) *OffsetCommitRecord {
 	return &OffsetCommitRecord{Group: group, Topic: tp.Topic, Partition: tp.Partition}
 }
 
 // partitionsOf lists the partitions for which a group has an offset, stored or pending, in order.
-func (s *Shard) partitionsOf(group string) []TopicPartition {
-	var partitions []TopicPartition
+func (s *Shard) partitionsOf(group string) []kafka.TopicPartition {
+	var partitions []kafka.TopicPartition
 	if t := s.replicated.offsets[group]; t != nil {
 		for tp := range t.Newest() {
 			partitions = append(partitions, tp)

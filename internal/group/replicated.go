@@ -1,12 +1,9 @@
 package group
 
-import "github.com/stelelog/stele/internal/shard"
-
-// A TopicPartition names a partition by its topic's name, as offsets are keyed.
-type TopicPartition struct {
-	Topic     string
-	Partition int32
-}
+import (
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/shard"
+)
 
 // An offsetEntry is a committed offset and the offset of the record that says so.
 type offsetEntry struct {
@@ -16,11 +13,11 @@ type offsetEntry struct {
 
 type offsetKey struct {
 	group string
-	TopicPartition
+	kafka.TopicPartition
 }
 
 type (
-	offsetTable  = shard.Table[TopicPartition, offsetEntry]
+	offsetTable  = shard.Table[kafka.TopicPartition, offsetEntry]
 	pendingTable = shard.Table[offsetKey, offsetEntry]
 )
 
@@ -35,7 +32,7 @@ type replicated struct {
 	// pending holds offsets of open transactions, by producer id.
 	pending map[int64]*pendingTable
 	// open counts the producers with a pending offset, by group and partition. It follows from pending.
-	open    map[string]map[TopicPartition]int
+	open    map[string]map[kafka.TopicPartition]int
 	journal shard.Journal
 	held    *shard.Account
 }
@@ -47,7 +44,7 @@ func newReplicated(h *shard.Account) *replicated {
 		consumers: map[string]*consumerGroup{},
 		offsets:   map[string]*offsetTable{},
 		pending:   map[int64]*pendingTable{},
-		open:      map[string]map[TopicPartition]int{},
+		open:      map[string]map[kafka.TopicPartition]int{},
 	}
 }
 
@@ -62,7 +59,7 @@ func (r *replicated) replay(offset, producerID int64, rec Record) {
 		}
 		r.journal.Note(offset, r.groups, nil)
 	case *OffsetCommitRecord:
-		key := offsetKey{rec.Group, TopicPartition{rec.Topic, rec.Partition}}
+		key := offsetKey{rec.Group, kafka.TopicPartition{Topic: rec.Topic, Partition: rec.Partition}}
 		switch {
 		case rec.Value == nil:
 			r.removeOffset(offset, key)
@@ -98,8 +95,8 @@ func (r *replicated) endTxn(offset, producerID int64, commit bool) {
 func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 	t := r.offsets[key.group]
 	if t == nil {
-		t = shard.NewTable(shard.Watch[TopicPartition, offsetEntry]{
-			Size: func(tp TopicPartition, e offsetEntry) int64 {
+		t = shard.NewTable(shard.Watch[kafka.TopicPartition, offsetEntry]{
+			Size: func(tp kafka.TopicPartition, e offsetEntry) int64 {
 				return offsetBytes(key.group, tp.Topic, e.OffsetCommitValue)
 			},
 			Held: r.held.Add,
@@ -157,7 +154,7 @@ func (r *replicated) countOpen(key offsetKey, was, is shard.Value[offsetEntry]) 
 	}
 	if is.OK {
 		if r.open[key.group] == nil {
-			r.open[key.group] = map[TopicPartition]int{}
+			r.open[key.group] = map[kafka.TopicPartition]int{}
 		}
 		r.open[key.group][key.TopicPartition]++
 		return
@@ -201,7 +198,7 @@ func (r *replicated) revert(offset int64) {
 func (r *replicated) commit(hw int64) { r.journal.Commit(hw) }
 
 // offset is the newest offset of a partition, committed or not.
-func (r *replicated) offset(group string, tp TopicPartition) (offsetEntry, bool) {
+func (r *replicated) offset(group string, tp kafka.TopicPartition) (offsetEntry, bool) {
 	t := r.offsets[group]
 	if t == nil {
 		return offsetEntry{}, false
@@ -210,7 +207,7 @@ func (r *replicated) offset(group string, tp TopicPartition) (offsetEntry, bool)
 }
 
 // committedOffset is the offset of a partition as far as the high watermark shows it.
-func (r *replicated) committedOffset(group string, tp TopicPartition) (offsetEntry, bool) {
+func (r *replicated) committedOffset(group string, tp kafka.TopicPartition) (offsetEntry, bool) {
 	t := r.offsets[group]
 	if t == nil {
 		return offsetEntry{}, false
@@ -219,7 +216,7 @@ func (r *replicated) committedOffset(group string, tp TopicPartition) (offsetEnt
 }
 
 // isOpen says whether an open transaction holds an offset of the partition.
-func (r *replicated) isOpen(group string, tp TopicPartition) bool { return r.open[group][tp] > 0 }
+func (r *replicated) isOpen(group string, tp kafka.TopicPartition) bool { return r.open[group][tp] > 0 }
 
 // hasOffsets says whether the group has any offset, stored or pending.
 func (r *replicated) hasOffsets(group string) bool {

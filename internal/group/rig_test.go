@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/shard"
 )
@@ -341,7 +342,7 @@ func (s *Shard) dump() string {
 		for tp, e := range t.Newest() {
 			add("offset %s %v %+v at %d", group, tp, *e.OffsetCommitValue, e.recordOffset)
 		}
-		t.CommittedKeys(func(tp TopicPartition) {
+		t.CommittedKeys(func(tp kafka.TopicPartition) {
 			e, _ := t.Committed(tp)
 			add("committed offset %s %v %+v at %d", group, tp, *e.OffsetCommitValue, e.recordOffset)
 		})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/shard"
 )
@@ -113,8 +114,8 @@ type Effects = shard.Effects[Record]
 // replayed from the log.
 type Shard struct {
 	config      Config
-	image       *metadata.Image          // the newest, by which topics are known
-	topicHashes map[metadata.UUID][]byte // as of that image
+	image       *metadata.Image       // the newest, by which topics are known
+	topicHashes map[kafka.UUID][]byte // as of that image
 	replicated  *replicated
 	soft        softState
 	held        *shard.Account
@@ -140,7 +141,7 @@ func NewShard(config Config) *Shard {
 		config:      config.withDefaults(),
 		held:        h,
 		image:       metadata.EmptyImage(),
-		topicHashes: map[metadata.UUID][]byte{},
+		topicHashes: map[kafka.UUID][]byte{},
 		replicated:  newReplicated(h),
 		soft: softState{
 			groups: map[string]*classicGroup{}, consumers: map[string]*softConsumer{},

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -20,32 +21,14 @@ const (
 	CleanerCheckpoint       = "cleaner-offset-checkpoint"
 )
 
-// TopicPartition names a partition.
-type TopicPartition struct {
-	Topic     string
-	Partition int32
-}
-
-func (tp TopicPartition) String() string { return fmt.Sprintf("%s-%d", tp.Topic, tp.Partition) }
-
-func compareTopicPartition(a, b TopicPartition) int {
-	if a.Topic != b.Topic {
-		if a.Topic < b.Topic {
-			return -1
-		}
-		return 1
-	}
-	return int(a.Partition) - int(b.Partition)
-}
-
 // errCheckpoint says that a checkpoint file cannot be understood.
 var errCheckpoint = errors.New("checkpoint is damaged")
 
 // formatCheckpoint is the content of a checkpoint file: version 0, the number of entries, then one
 // "topic partition offset" per line, sorted.
-func formatCheckpoint(m map[TopicPartition]int64) []byte {
+func formatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
 	b := append(strconv.AppendInt([]byte("0\n"), int64(len(m)), 10), '\n')
-	for _, tp := range slices.SortedFunc(maps.Keys(m), compareTopicPartition) {
+	for _, tp := range slices.SortedFunc(maps.Keys(m), kafka.TopicPartition.Compare) {
 		b = append(b, tp.Topic...)
 		b = append(b, ' ')
 		b = strconv.AppendInt(b, int64(tp.Partition), 10)
@@ -57,8 +40,8 @@ func formatCheckpoint(m map[TopicPartition]int64) []byte {
 }
 
 // parseCheckpoint reads a checkpoint file; nothing, or the version alone, is an empty map.
-func parseCheckpoint(data []byte) (map[TopicPartition]int64, error) {
-	m := map[TopicPartition]int64{}
+func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
+	m := map[kafka.TopicPartition]int64{}
 	if len(data) == 0 {
 		return m, nil
 	}
@@ -83,17 +66,17 @@ func parseCheckpoint(data []byte) (map[TopicPartition]int64, error) {
 		if err1 != nil || err2 != nil || p < 0 || o < 0 {
 			return nil, fmt.Errorf("%w: line %d: %.80q", errCheckpoint, i+3, line)
 		}
-		m[TopicPartition{string(f[0]), int32(p)}] = o
+		m[kafka.TopicPartition{Topic: string(f[0]), Partition: int32(p)}] = o
 	}
 	return m, nil
 }
 
 // readCheckpoint reads a checkpoint file. A missing one is empty; one that cannot be understood is renamed and
 // reported, and empty too: each of them can be done without.
-func readCheckpoint(fsys vfs.FS, path string, now time.Time, report func(error)) (map[TopicPartition]int64, error) {
+func readCheckpoint(fsys vfs.FS, path string, now time.Time, report func(error)) (map[kafka.TopicPartition]int64, error) {
 	data, err := vfs.ReadFile(fsys, path)
 	if isNotExist(err) {
-		return map[TopicPartition]int64{}, nil
+		return map[kafka.TopicPartition]int64{}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -106,5 +89,5 @@ func readCheckpoint(fsys vfs.FS, path string, now time.Time, report func(error))
 	if err := keepCorrupt(fsys, path, now); err != nil {
 		return nil, err
 	}
-	return map[TopicPartition]int64{}, nil
+	return map[kafka.TopicPartition]int64{}, nil
 }

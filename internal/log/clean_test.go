@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
@@ -464,7 +465,7 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	b := newBroker(t, "/d1").start()
 	cfg := compact(Config{SegmentBytes: 300})
 	for _, topic := range []string{"bad", "good"} {
-		l, err := b.dirs.Create(TopicPartition{topic, 0}, topicID, cfg, "", true)
+		l, err := b.dirs.Create(kafka.TopicPartition{Topic: topic, Partition: 0}, topicID, cfg, "", true)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -495,7 +496,7 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	if passes != 1 || st.Passes != 1 || len(st.Uncleanable) != 1 || st.UncleanableBytes == 0 {
 		t.Errorf("%d passes, %+v", passes, st)
 	}
-	if why := st.Uncleanable[TopicPartition{"bad", 0}]; why.Offset != 2 || why.Cause == "" {
+	if why := st.Uncleanable[kafka.TopicPartition{Topic: "bad", Partition: 0}]; why.Offset != 2 || why.Cause == "" {
 		t.Errorf("%+v", why)
 	}
 	good, _ := b.dirs.Log("good", 0)
@@ -1066,7 +1067,7 @@ func TestTruncationMovesTheCleanersCheckpoint(t *testing.T) {
 func TestCompactedGapsAreNotLosses(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
-	tp := TopicPartition{"t", 0}
+	tp := kafka.TopicPartition{Topic: "t", Partition: 0}
 	l, err := b.dirs.Create(tp, topicID, compact(Config{SegmentBytes: 300}), "", true)
 	if err != nil {
 		t.Fatal(err)
@@ -1107,7 +1108,7 @@ func TestTheDirtiestLogIsCleanedFirst(t *testing.T) {
 	b := newBroker(t, "/d1").start()
 	defer b.stop()
 	for p, batches := range []int{4, 12, 8} { // after each has been cleaned up to its fourth
-		l, err := b.dirs.Create(TopicPartition{"t", int32(p)}, topicID, compact(Config{SegmentBytes: 300, MinCleanableRatio: 0.01}), "", true)
+		l, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: int32(p)}, topicID, compact(Config{SegmentBytes: 300, MinCleanableRatio: 0.01}), "", true)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/quota"
 )
 
@@ -31,7 +32,7 @@ type CleanerStats struct {
 	LastPass                time.Duration
 	MaxDirtyRatio           float64 // of the logs looked at last
 	UncleanableBytes        int64
-	Uncleanable             map[TopicPartition]Uncleanable
+	Uncleanable             map[kafka.TopicPartition]Uncleanable
 	LastTime                time.Time // when the last pass ended, zero before
 }
 
@@ -129,7 +130,7 @@ func (c *Cleaner) Stats() CleanerStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s := c.stats
-	s.Uncleanable = map[TopicPartition]Uncleanable{}
+	s.Uncleanable = map[kafka.TopicPartition]Uncleanable{}
 	for l, why := range c.uncleanable {
 		s.Uncleanable[l.tp()] = why
 		s.UncleanableBytes += l.Size()

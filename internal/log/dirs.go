@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/vfs"
@@ -57,10 +58,10 @@ type Dirs struct {
 	dirs []*logDir
 
 	mu     sync.Mutex
-	logs   map[TopicPartition]*Log
+	logs   map[kafka.TopicPartition]*Log
 	sorted []*Log // in order of name, nil when it must be made anew
 	// futures are the copies of partitions that move to another directory.
-	futures map[TopicPartition]*Log
+	futures map[kafka.TopicPartition]*Log
 	orphans []*Log // closed copies whose logs were not found
 	loaded  bool
 	closed  bool
@@ -105,13 +106,13 @@ type logDir struct {
 	mu      sync.Mutex
 	offline error // why, nil while online
 	// what the checkpoint files hold
-	recoveryPoints, logStarts, highWatermarks, cleanedTo map[TopicPartition]int64
+	recoveryPoints, logStarts, highWatermarks, cleanedTo map[kafka.TopicPartition]int64
 	pointsComplete                                       bool // a partition not in recoveryPoints has none, rather than a lost one
 	clean                                                bool
 	cleanBrokerEpoch                                     int64 // -1 unknown
 	pending                                              []pendingDelete
-	unopened                                             map[TopicPartition]bool // they lie here and could not be opened
-	writeMu                                              sync.Mutex              // one writer of checkpoints at a time
+	unopened                                             map[kafka.TopicPartition]bool // they lie here and could not be opened
+	writeMu                                              sync.Mutex                    // one writer of checkpoints at a time
 	// flushSlots bounds how many logs are flushed at once for appends that wait for it.
 	flushSlots chan struct{}
 	// requests counts the calls of savePositions, and saved is how many of them the last write answers.
@@ -135,9 +136,9 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	if o.MaxOpenFiles <= 0 {
 		o.MaxOpenFiles = math.MaxInt
 	}
-	d := &Dirs{o: o, logs: map[TopicPartition]*Log{}, futures: map[TopicPartition]*Log{}, work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles)}
+	d := &Dirs{o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{}, work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles)}
 	for _, p := range o.Paths {
-		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1, flushSlots: make(chan struct{}, maxFlushes), unopened: map[TopicPartition]bool{},
+		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1, flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
 			room: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
 		d.share(d.dirs[len(d.dirs)-1])
 	}
@@ -260,7 +261,7 @@ func (d *Dirs) readDir(ld *logDir) error {
 // checkpoint is one of a directory's checkpoint files, and what it holds.
 type checkpoint struct {
 	name    string
-	content *map[TopicPartition]int64
+	content *map[kafka.TopicPartition]int64
 }
 
 func (ld *logDir) checkpoints() [4]checkpoint {
@@ -378,7 +379,7 @@ func (d *Dirs) dirOf(l *Log) *logDir {
 func (d *Dirs) Log(topic string, partition int32) (*Log, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	l, ok := d.logs[TopicPartition{topic, partition}]
+	l, ok := d.logs[kafka.TopicPartition{Topic: topic, Partition: partition}]
 	return l, ok
 }
 
@@ -391,17 +392,19 @@ func (d *Dirs) Logs() []*Log {
 		for _, l := range d.logs {
 			out = append(out, l)
 		}
-		slices.SortFunc(out, func(a, b *Log) int { return compareTopicPartition(a.tp(), b.tp()) })
+		slices.SortFunc(out, func(a, b *Log) int { return kafka.TopicPartition.Compare(a.tp(), b.tp()) })
 		d.sorted = out
 	}
 	return d.sorted
 }
 
-func (l *Log) tp() TopicPartition { return TopicPartition{l.o.Topic, l.o.Partition} }
+func (l *Log) tp() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: l.o.Topic, Partition: l.o.Partition}
+}
 
 // options are those of a log in ld.
-func (d *Dirs) options(ld *logDir, tp TopicPartition, dir string, topicID [16]byte, c Config) Options {
-	get := func(m map[TopicPartition]int64) int64 {
+func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID [16]byte, c Config) Options {
+	get := func(m map[kafka.TopicPartition]int64) int64 {
 		if v, ok := m[tp]; ok {
 			return v
 		}
@@ -467,7 +470,7 @@ func (d *Dirs) enqueue(f func()) {
 // Create makes the log of a new partition, in the directory at path or, when that is empty, in the online one that
 // has the fewest logs. When the log exists already, it is returned. Nothing is created anew while a directory
 // is offline that may hold it, unless isNew says that the partition cannot be there.
-func (d *Dirs) Create(tp TopicPartition, topicID [16]byte, c Config, path string, isNew bool) (*Log, error) {
+func (d *Dirs) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, path string, isNew bool) (*Log, error) {
 	return d.Place(path).Create(tp, topicID, c, isNew)
 }
 
@@ -486,7 +489,7 @@ func (d *Dirs) Place(path string) *Place {
 }
 
 // Create is Dirs.Create in the place that was chosen.
-func (p *Place) Create(tp TopicPartition, topicID [16]byte, c Config, isNew bool) (*Log, error) {
+func (p *Place) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (*Log, error) {
 	l, created, err := p.create(tp, topicID, c, isNew)
 	if !created && p.ld != nil {
 		p.ld.count.Add(-1)
@@ -494,7 +497,7 @@ func (p *Place) Create(tp TopicPartition, topicID [16]byte, c Config, isNew bool
 	return l, err
 }
 
-func (p *Place) create(tp TopicPartition, topicID [16]byte, c Config, isNew bool) (l *Log, created bool, err error) {
+func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (l *Log, created bool, err error) {
 	d, ld := p.d, p.ld
 	if l, ok := d.Log(tp.Topic, tp.Partition); ok {
 		return l, false, l.Err()
@@ -614,7 +617,7 @@ func compareBool(a, b bool) int {
 }
 
 // Holds finds the online directory in which a partition's log lies, open or not.
-func (d *Dirs) Holds(tp TopicPartition) (path string, ok bool) {
+func (d *Dirs) Holds(tp kafka.TopicPartition) (path string, ok bool) {
 	for _, ld := range d.dirs {
 		if ld.failure() != nil {
 			continue
@@ -627,7 +630,7 @@ func (d *Dirs) Holds(tp TopicPartition) (path string, ok bool) {
 }
 
 // DirOf is the path of the log directory that holds a partition.
-func (d *Dirs) DirOf(tp TopicPartition) (string, bool) {
+func (d *Dirs) DirOf(tp kafka.TopicPartition) (string, bool) {
 	l, ok := d.Log(tp.Topic, tp.Partition)
 	if !ok {
 		return "", false

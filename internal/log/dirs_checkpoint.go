@@ -6,6 +6,7 @@ import (
 	"maps"
 	"path/filepath"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -119,14 +120,14 @@ func (d *Dirs) writePositions(ld *logDir) error {
 
 // saveCheckpoint writes one checkpoint file unless it holds the same already. Partitions that are not open yet, could not
 // be, or have failed, keep what the file said; those that are gone lose it. writeMu is held.
-func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[TopicPartition]int64, value func(*Log) (int64, bool)) error {
+func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPartition]int64, value func(*Log) (int64, bool)) error {
 	d.mu.Lock()
 	loaded := d.loaded
 	d.mu.Unlock()
 	ld.mu.Lock()
 	next := maps.Clone(*saved)
 	if loaded {
-		maps.DeleteFunc(next, func(tp TopicPartition, _ int64) bool { return !ld.unopened[tp] })
+		maps.DeleteFunc(next, func(tp kafka.TopicPartition, _ int64) bool { return !ld.unopened[tp] })
 	}
 	ld.mu.Unlock()
 	for _, l := range d.everyLog() {
@@ -151,7 +152,7 @@ func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[TopicPartition
 	return d.writeCheckpoint(ld, name, saved, next)
 }
 
-func (d *Dirs) writeCheckpoint(ld *logDir, name string, saved *map[TopicPartition]int64, next map[TopicPartition]int64) error {
+func (d *Dirs) writeCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPartition]int64, next map[kafka.TopicPartition]int64) error {
 	ld.mu.Lock()
 	same := maps.Equal(*saved, next)
 	ld.mu.Unlock()
@@ -168,7 +169,7 @@ func (d *Dirs) writeCheckpoint(ld *logDir, name string, saved *map[TopicPartitio
 }
 
 // dropFromCheckpoints takes a partition that an earlier topic of that name may have left out of all checkpoints.
-func (d *Dirs) dropFromCheckpoints(ld *logDir, tp TopicPartition) error {
+func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
 	for _, c := range ld.checkpoints() {

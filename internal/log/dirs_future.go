@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -37,7 +38,7 @@ var ErrUnknownLogDir = errors.New("no such log directory")
 
 // CheckFuture says whether a partition could be copied to the directory at path: *StorageError when that is offline,
 // ErrUnknownLogDir, ErrCordoned, ErrTopicNameTooLong.
-func (d *Dirs) CheckFuture(tp TopicPartition, path string) error {
+func (d *Dirs) CheckFuture(tp kafka.TopicPartition, path string) error {
 	if len(futureName(tp)) > maxDirName {
 		return ErrTopicNameTooLong
 	}
@@ -54,7 +55,7 @@ func (d *Dirs) CheckFuture(tp TopicPartition, path string) error {
 	return nil
 }
 
-func futureName(tp TopicPartition) string {
+func futureName(tp kafka.TopicPartition) string {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // it does not fail
 	return fmt.Sprintf("%s.%s%s", tp, hex.EncodeToString(id[:]), futureSuffix)
@@ -67,7 +68,7 @@ func futureConfig(c Config) Config {
 }
 
 // CreateFuture makes the copy of tp in the directory at path, empty and beginning at offset start.
-func (d *Dirs) CreateFuture(tp TopicPartition, path string, start int64) (*Log, error) {
+func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (*Log, error) {
 	if err := d.CheckFuture(tp, path); err != nil {
 		return nil, err
 	}
@@ -102,7 +103,7 @@ func (d *Dirs) CreateFuture(tp TopicPartition, path string, start int64) (*Log, 
 }
 
 // Future finds the copy of a partition that is moving.
-func (d *Dirs) Future(tp TopicPartition) (*Log, bool) {
+func (d *Dirs) Future(tp kafka.TopicPartition) (*Log, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	l, ok := d.futures[tp]
@@ -110,7 +111,7 @@ func (d *Dirs) Future(tp TopicPartition) (*Log, bool) {
 }
 
 // HasOrphanedFuture says whether the start found a copy of that partition, and not the log that it was copied from.
-func (d *Dirs) HasOrphanedFuture(tp TopicPartition, topicID [16]byte) bool {
+func (d *Dirs) HasOrphanedFuture(tp kafka.TopicPartition, topicID [16]byte) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.ContainsFunc(d.orphans, func(l *Log) bool { return l.tp() == tp && l.o.TopicID == topicID })
@@ -133,7 +134,7 @@ func (d *Dirs) everyLog() []*Log {
 }
 
 // DropFuture gives up a copy: its directory is renamed, and deleted by Housekeep. Without one it does nothing.
-func (d *Dirs) DropFuture(tp TopicPartition) error {
+func (d *Dirs) DropFuture(tp kafka.TopicPartition) error {
 	d.mu.Lock()
 	l, ok := d.futures[tp]
 	delete(d.futures, tp)
@@ -182,7 +183,7 @@ func (l *Log) AdoptEpochs(c epoch.Cache) error {
 // has everything. install is called with the log that serves from now on, before the old one is closed: readers that hold
 // views of that go on. On an error the old log is the one that serves, unless the error is that its directory has failed:
 // whose directory is to go offline, the caller sees to.
-func (d *Dirs) Promote(tp TopicPartition, install func(*Log)) error {
+func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	d.mu.Lock()
 	copied, ok := d.futures[tp]
 	old, live := d.logs[tp]
@@ -227,7 +228,7 @@ func (d *Dirs) Promote(tp TopicPartition, install func(*Log)) error {
 }
 
 // underLiveName closes the copy, renames it, and opens it again, still marked. On an error it is gone.
-func (d *Dirs) underLiveName(tp TopicPartition, copied *Log, to *logDir, hw int64, old *Log) (*Log, error) {
+func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, hw int64, old *Log) (*Log, error) {
 	dir := copied.Dir()
 	failed := func(op string, err error) error {
 		copied.letGo()
@@ -373,7 +374,7 @@ func (d *Dirs) settleCopies(names map[*logDir][]string) {
 }
 
 // loadFuture opens the copy of a partition that was moving when the last process stopped.
-func (d *Dirs) loadFuture(ld *logDir, tp TopicPartition, path string, judge func(TopicPartition, [16]byte) Verdict) error {
+func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judge func(kafka.TopicPartition, [16]byte) Verdict) error {
 	id, err := ReadPartitionMetadata(d.o.FS, path)
 	var v Verdict
 	if err == nil {

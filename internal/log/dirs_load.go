@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
@@ -42,7 +43,7 @@ type Verdict struct {
 var suffixed = regexp.MustCompile(`^(.+)-(\d+)\.([0-9a-f]{32})-(delete|stray|future)$`)
 
 // parseDirName reads the name of a partition's directory. suffix is empty for a live one.
-func parseDirName(name string) (tp TopicPartition, suffix string, ok bool) {
+func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool) {
 	topic, number := "", ""
 	if m := suffixed.FindStringSubmatch(name); m != nil {
 		topic, number, suffix = m[1], m[2], "-"+m[4]
@@ -60,12 +61,12 @@ func parseDirName(name string) (tp TopicPartition, suffix string, ok bool) {
 	if err != nil || p < 0 || strconv.FormatInt(p, 10) != number {
 		return tp, "", false
 	}
-	return TopicPartition{topic, int32(p)}, suffix, true
+	return kafka.TopicPartition{Topic: topic, Partition: int32(p)}, suffix, true
 }
 
 // suffixedName is the name a directory gets when it is to be deleted or is a stray: the topic is cut so that the
 // whole is no longer than file systems allow.
-func suffixedName(tp TopicPartition, suffix string) string {
+func suffixedName(tp kafka.TopicPartition, suffix string) string {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // it does not fail
 	tail := fmt.Sprintf("-%d.%s%s", tp.Partition, hex.EncodeToString(id[:]), suffix)
@@ -79,8 +80,8 @@ var notLogs = map[string]bool{"remote-log-index-cache": true, "__cluster_metadat
 // directory found, by its topic id (all zero when it has none): it may be called concurrently. Logs that cannot be
 // opened are in the returned map; a disk error among them takes its directory offline. A partition that lives in
 // two directories is an error.
-func (d *Dirs) Load(ctx context.Context, judge func(tp TopicPartition, topicID [16]byte) Verdict) (failed map[TopicPartition]error, err error) {
-	failed = map[TopicPartition]error{}
+func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict) (failed map[kafka.TopicPartition]error, err error) {
+	failed = map[kafka.TopicPartition]error{}
 	start := d.o.Now()
 	d.loading.began.Store(start.UnixNano())
 	clean := true
@@ -167,7 +168,7 @@ func (e *duplicateDirError) Error() string {
 	return fmt.Sprintf("the same partition is in %s and in %s", e.first, e.second)
 }
 
-func (d *Dirs) loadDir(ld *logDir, name string, judge func(TopicPartition, [16]byte) Verdict) (TopicPartition, error) {
+func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition, [16]byte) Verdict) (kafka.TopicPartition, error) {
 	tp, suffix, ok := parseDirName(name)
 	path := filepath.Join(ld.path, name)
 	switch {
@@ -252,7 +253,7 @@ func (d *Dirs) add(ld *logDir, l *Log) (other *Log, ok bool) {
 const defaultDeleteDelay = 60 * time.Second
 
 // stray renames a directory that belongs to no partition of this broker. It is never deleted by us.
-func (d *Dirs) stray(ld *logDir, tp TopicPartition, path, reason string) error {
+func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) error {
 	to := filepath.Join(ld.path, suffixedName(tp, straySuffix))
 	d.o.Logger.Warn("stray partition directory renamed", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to,
 		"cause", reason)
@@ -264,7 +265,7 @@ func (d *Dirs) stray(ld *logDir, tp TopicPartition, path, reason string) error {
 
 // Delete takes a partition's log away: it is closed, its directory renamed, and deleted after file.delete.delay.ms
 // by Housekeep, or by the next process. A partition without a log is not an error.
-func (d *Dirs) Delete(tp TopicPartition) error {
+func (d *Dirs) Delete(tp kafka.TopicPartition) error {
 	d.mu.Lock()
 	l, ok := d.logs[tp]
 	delete(d.logs, tp)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -62,11 +63,11 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
-	l, err := d.Create(TopicPartition{"t", 0}, topicID, Config{}, "/a", true)
+	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "/a", true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	other, err := d.Create(TopicPartition{"u", 0}, topicID, Config{}, "/b", true)
+	other, err := d.Create(kafka.TopicPartition{Topic: "u", Partition: 0}, topicID, Config{}, "/b", true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,16 +128,16 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 func TestE072_soft_limit_slows_producers(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
-	l, err := d.Create(TopicPartition{"t", 0}, topicID, Config{}, "", true)
+	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "", true)
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone, err := d.Create(TopicPartition{"gone", 0}, topicID, Config{}, "", true)
+	gone, err := d.Create(kafka.TopicPartition{Topic: "gone", Partition: 0}, topicID, Config{}, "", true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustAppend(t, gone, AppendOptions{})
-	if err := d.Delete(TopicPartition{"gone", 0}); err != nil {
+	if err := d.Delete(kafka.TopicPartition{Topic: "gone", Partition: 0}); err != nil {
 		t.Fatal(err)
 	}
 	d.Housekeep(x.now)
@@ -194,7 +195,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	fill := func(topic string, n int) {
-		l, err := d.Create(TopicPartition{topic, 0}, topicID, Config{}, "", true)
+		l, err := d.Create(kafka.TopicPartition{Topic: topic, Partition: 0}, topicID, Config{}, "", true)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -55,7 +56,7 @@ func (b *broker) warnings() int {
 
 var topicID = [16]byte{7}
 
-func keepAll(TopicPartition, [16]byte) Verdict { return Verdict{Keep: true} }
+func keepAll(kafka.TopicPartition, [16]byte) Verdict { return Verdict{Keep: true} }
 
 func (b *broker) start() *broker {
 	b.t.Helper()
@@ -87,7 +88,7 @@ func (b *broker) kill(loss vfs.Loss) *broker {
 
 func (b *broker) create(topic string, p int32, cfg Config) *Log {
 	b.t.Helper()
-	l, err := b.dirs.Create(TopicPartition{topic, p}, topicID, cfg, "", true)
+	l, err := b.dirs.Create(kafka.TopicPartition{Topic: topic, Partition: p}, topicID, cfg, "", true)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -196,7 +197,7 @@ func TestS028_delete(t *testing.T) {
 	b.create("kept", 0, Config{})
 	b.create("late", 0, Config{})
 	b.produce(long, 0, 1)
-	if err := b.dirs.Delete(TopicPartition{long, 0}); err != nil {
+	if err := b.dirs.Delete(kafka.TopicPartition{Topic: long, Partition: 0}); err != nil {
 		t.Fatal(err)
 	}
 	names := func() (out []string) {
@@ -219,7 +220,7 @@ func TestS028_delete(t *testing.T) {
 	if got := fmt.Sprint(names()); got != "[kept-0 late-0]" {
 		t.Errorf("directories %s", got)
 	}
-	if err := b.dirs.Delete(TopicPartition{"late", 0}); err != nil {
+	if err := b.dirs.Delete(kafka.TopicPartition{Topic: "late", Partition: 0}); err != nil {
 		t.Fatal(err)
 	}
 	b.kill(vfs.LoseNothing).start()
@@ -360,7 +361,7 @@ func TestS062_strays(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := b.warnings()
-	failed, err := d.Load(context.Background(), func(tp TopicPartition, id [16]byte) Verdict {
+	failed, err := d.Load(context.Background(), func(tp kafka.TopicPartition, id [16]byte) Verdict {
 		if id != topicID {
 			t.Errorf("%v: topic id %v", tp, id)
 		}
@@ -394,8 +395,8 @@ func TestS064_directory_fails(t *testing.T) {
 	b.start()
 	b.create("t", 0, Config{})
 	b.create("t", 1, Config{})
-	dirA, _ := b.dirs.DirOf(TopicPartition{"t", 0})
-	dirB, _ := b.dirs.DirOf(TopicPartition{"t", 1})
+	dirA, _ := b.dirs.DirOf(kafka.TopicPartition{Topic: "t", Partition: 0})
+	dirB, _ := b.dirs.DirOf(kafka.TopicPartition{Topic: "t", Partition: 1})
 	if dirA == dirB {
 		t.Fatalf("both logs are in %s", dirA)
 	}
@@ -414,7 +415,7 @@ func TestS064_directory_fails(t *testing.T) {
 		t.Fatalf("offline are %s, %v", got, b.dirs.Offline())
 	}
 	b.produce("t", 1, 1)
-	if _, err := b.dirs.Create(TopicPartition{"t", 2}, topicID, Config{}, "", false); !errors.As(err, &se) {
+	if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 2}, topicID, Config{}, "", false); !errors.As(err, &se) {
 		t.Errorf("a partition that may be in the failed directory: %v", err)
 	}
 	if l := b.create("t", 3, Config{}); l.logDir != dirB {
@@ -491,10 +492,10 @@ func TestPositionsOfAnEarlierTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.dirs = d
-	if _, err := d.Load(context.Background(), func(TopicPartition, [16]byte) Verdict { return Verdict{Reason: "deleted"} }); err != nil {
+	if _, err := d.Load(context.Background(), func(kafka.TopicPartition, [16]byte) Verdict { return Verdict{Reason: "deleted"} }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.Create(TopicPartition{"t", 0}, [16]byte{8}, Config{}, "", true); err != nil {
+	if _, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, [16]byte{8}, Config{}, "", true); err != nil {
 		t.Fatal(err)
 	}
 	b.produce("t", 0, 2)
@@ -528,8 +529,8 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 				t.Error(err)
 			}
 			m, err := parseCheckpoint(must(vfs.ReadFile(b.mem.CrashClone(vfs.LoseUnsynced, 0), "/d/"+LogStartCheckpoint)))
-			if err != nil || m[TopicPartition{"t", p}] != 2 {
-				t.Errorf("partition %d: %v %v", p, m[TopicPartition{"t", p}], err)
+			if err != nil || m[kafka.TopicPartition{Topic: "t", Partition: p}] != 2 {
+				t.Errorf("partition %d: %v %v", p, m[kafka.TopicPartition{Topic: "t", Partition: p}], err)
 			}
 		}()
 	}
@@ -617,7 +618,7 @@ func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	var all sync.WaitGroup
 	for p := range int32(12) {
 		all.Go(func() {
-			if _, err := b.dirs.Create(TopicPartition{"t", p}, [16]byte{1}, DefaultConfig(), "", true); err != nil {
+			if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, [16]byte{1}, DefaultConfig(), "", true); err != nil {
 				t.Error(err)
 			}
 		})
@@ -625,7 +626,7 @@ func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	all.Wait()
 	in := map[string]int{}
 	for p := range int32(12) {
-		dir, _ := b.dirs.DirOf(TopicPartition{"t", p})
+		dir, _ := b.dirs.DirOf(kafka.TopicPartition{Topic: "t", Partition: p})
 		in[dir]++
 	}
 	if in["/a"] != 4 || in["/b"] != 4 || in["/c"] != 4 {
@@ -640,10 +641,10 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 	defer b.stop()
 	place := func(p int32) string {
 		t.Helper()
-		if _, err := b.dirs.Create(TopicPartition{"t", p}, topicID, DefaultConfig(), "", true); err != nil {
+		if _, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: p}, topicID, DefaultConfig(), "", true); err != nil {
 			t.Fatal(err)
 		}
-		dir, _ := b.dirs.DirOf(TopicPartition{"t", p})
+		dir, _ := b.dirs.DirOf(kafka.TopicPartition{Topic: "t", Partition: p})
 		return dir
 	}
 	b.dirs.Cordon([]string{"/a", "/c", "/elsewhere"})

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -261,7 +262,7 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 	}
 	f.Trace()
 	for p := range int32(19) {
-		if err := d.Delete(TopicPartition{"t", p}); err != nil {
+		if err := d.Delete(kafka.TopicPartition{Topic: "t", Partition: p}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -272,7 +273,7 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 		t.Fatal(err)
 	}
 	m, err := parseCheckpoint([]byte(b.file("/d/" + RecoveryPointCheckpoint)))
-	if _, unopened := m[TopicPartition{"t", 19}]; err != nil || len(m) != 2 || !unopened {
+	if _, unopened := m[kafka.TopicPartition{Topic: "t", Partition: 19}]; err != nil || len(m) != 2 || !unopened {
 		t.Errorf("%v %v", m, err)
 	}
 	b.stop()
@@ -412,7 +413,7 @@ func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
 		if err != nil {
 			return -1
 		}
-		return must(ParseCheckpoint(data))[TopicPartition{"t", 0}]
+		return must(ParseCheckpoint(data))[kafka.TopicPartition{Topic: "t", Partition: 0}]
 	}
 	operations := 0
 	f.Add(vfs.Rule{Kind: vfs.OpAny, Count: -1, Before: func() {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/index"
 	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
@@ -148,11 +149,13 @@ func wholeBatchAt(f vfs.File, pos, size int64) bool {
 }
 
 // ParseCheckpoint reads a checkpoint file of a data directory: an offset for each partition.
-func ParseCheckpoint(data []byte) (map[TopicPartition]int64, error) { return parseCheckpoint(data) }
+func ParseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
+	return parseCheckpoint(data)
+}
 
 // ParsePartitionDir is the partition that a directory of that name holds; ok is false where the name is none, or that
 // of a log that waits for deletion, stands apart, or is a future copy.
-func ParsePartitionDir(name string) (tp TopicPartition, ok bool) {
+func ParsePartitionDir(name string) (tp kafka.TopicPartition, ok bool) {
 	tp, suffix, ok := parseDirName(name)
 	return tp, ok && suffix == ""
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -22,7 +23,7 @@ func BenchmarkTenThousandLogs(b *testing.B) {
 		}
 		start := time.Now()
 		for p := range int32(n) {
-			l, err := d.Create(TopicPartition{"t", p}, topicID, Config{}, "/d", true)
+			l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: p}, topicID, Config{}, "/d", true)
 			if err != nil {
 				b.Fatal(err)
 			}

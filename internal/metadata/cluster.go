@@ -3,13 +3,15 @@ package metadata
 import (
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // BrokerRegistration is a registered broker. It must not be changed.
 type BrokerRegistration struct {
 	ID            int32
 	Epoch         int64
-	IncarnationID UUID
+	IncarnationID kafka.UUID
 	Endpoints     []Endpoint
 	Features      []FeatureRange
 	// Rack is nil when there is none.
@@ -17,9 +19,9 @@ type BrokerRegistration struct {
 	Fenced               bool
 	InControlledShutdown bool
 	// Directories are the online log directories; none means that all count as online.
-	Directories []UUID
+	Directories []kafka.UUID
 	// CordonedDirectories is nil when the broker never said.
-	CordonedDirectories []UUID
+	CordonedDirectories []kafka.UUID
 	// RegisteredAt is the offset of the latest RegisterBroker record: the broker must have seen it to be unfenced.
 	RegisteredAt int64
 
@@ -85,11 +87,11 @@ func endpointOf(endpoints []Endpoint, listener string) (Endpoint, bool) {
 }
 
 // DirectoryOnline says whether replicas in this directory can be read and written.
-func (b *BrokerRegistration) DirectoryOnline(dir UUID) bool {
+func (b *BrokerRegistration) DirectoryOnline(dir kafka.UUID) bool {
 	switch dir {
-	case DirUnassigned, DirMigrating:
+	case kafka.DirUnassigned, kafka.DirMigrating:
 		return true
-	case DirLost:
+	case kafka.DirLost:
 		return false
 	}
 	return len(b.Directories) == 0 || slices.Contains(b.Directories, dir)
@@ -125,7 +127,7 @@ func rangeHolds(features []FeatureRange, name string, level int16) bool {
 // ControllerRegistration is a registered controller. It must not be changed.
 type ControllerRegistration struct {
 	ID            int32
-	IncarnationID UUID
+	IncarnationID kafka.UUID
 	Endpoints     []Endpoint
 	Features      []FeatureRange
 

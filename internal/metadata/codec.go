@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // The codec is driven by the record structs: their fields, in wire order, with a `kafka` tag for what the
@@ -68,7 +70,7 @@ type structPlan struct {
 }
 
 var (
-	uuidType = reflect.TypeFor[UUID]()
+	uuidType = reflect.TypeFor[kafka.UUID]()
 	tagsType = reflect.TypeFor[Tags]()
 )
 
@@ -247,7 +249,7 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 		dst = binary.AppendUvarint(dst, uint64(v.Len())+1)
 		return append(dst, v.Bytes()...)
 	case kindUUID:
-		u := v.Interface().(UUID)
+		u := v.Interface().(kafka.UUID)
 		return append(dst, u[:]...)
 	case kindArray:
 		if f.nullable && v.IsNil() {
@@ -408,7 +410,7 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 		}
 	case kindUUID:
 		if b := r.take(16, f.name); b != nil {
-			v.Set(reflect.ValueOf(UUID(b)))
+			v.Set(reflect.ValueOf(kafka.UUID(b)))
 		}
 	case kindString:
 		n := r.length(1, f.name)

@@ -10,9 +10,11 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
-func seq(from byte) (u UUID) {
+func seq(from byte) (u kafka.UUID) {
 	for i := range u {
 		u[i] = from + byte(i)
 	}
@@ -31,7 +33,7 @@ var (
 func TestM001_worked_examples(t *testing.T) {
 	t.Parallel()
 	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1}, RemovingReplicas: []int32{}, AddingReplicas: []int32{},
-		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []UUID{d1, d2, DirUnassigned}, EligibleLeaderReplicas: []int32{2, 3}}
+		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []kafka.UUID{d1, d2, kafka.DirUnassigned}, EligibleLeaderReplicas: []int32{2, 3}}
 	withoutELR := *partition
 	withoutELR.EligibleLeaderReplicas = nil
 	change := NewPartitionChange(tid, 0)
@@ -51,10 +53,10 @@ func TestM001_worked_examples(t *testing.T) {
 		{"leaderless", leaderless, 2, "01050200000000101112131415161718191a1b1c1d1e1f040001010104ffffffff060903000000010000000207050200000001"},
 		{"feature", &FeatureLevelRecord{Name: "metadata.version", FeatureLevel: 33}, 0, "010c00116d657461646174612e76657273696f6e002100"},
 		{"register", &RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, EndPoints: []Endpoint{{Name: "PLAINTEXT", Host: "b1", Port: 9092}},
-			Features: []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}}, Fenced: true, LogDirs: []UUID{d1}}, 4,
+			Features: []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}}, Fenced: true, LogDirs: []kafka.UUID{d1}}, 4,
 			"0100040000000100404142434445464748494a4b4c4d4e4f0000000000000007020a504c41494e54455854036231238400000002116d657461646174612e76657273696f6e000700210000010001001102202122232425262728292a2b2c2d2e2f"},
 		{"unfence", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1}, 0, "011100000000010000000000000007010001ff"},
-		{"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []UUID{}}, 3, "01110300000001000000000000000701030101"},
+		{"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []kafka.UUID{}}, 3, "01110300000001000000000000000701030101"},
 		{"config", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms", Value: new("1000")}, 0, "0104000204666f6f0d726574656e74696f6e2e6d73053130303000"},
 		{"config removed", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms"}, 0, "0104000204666f6f0d726574656e74696f6e2e6d730000"},
 		{"quota", &ClientQuotaRecord{Entity: []QuotaEntity{{EntityType: "user"}}, Key: "producer_byte_rate", Value: 1024}, 0, "010e0002057573657200001370726f64756365725f627974655f7261746540900000000000000000"},
@@ -126,7 +128,7 @@ func drawValue(t *rapid.T, v reflect.Value, f *fieldPlan) {
 	case kindBytes:
 		v.SetBytes(append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, f.name)...))
 	case kindUUID:
-		v.Set(reflect.ValueOf(UUID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, f.name))))
+		v.Set(reflect.ValueOf(kafka.UUID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, f.name))))
 	case kindArray:
 		if f.nullable && rapid.Bool().Draw(t, f.name+" null") {
 			return
@@ -249,8 +251,8 @@ func FuzzDecodeRecord(f *testing.F) {
 		}
 	}
 	for _, rec := range []Record{
-		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []UUID{{1}}, CordonedLogDirs: []UUID{}},
-		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []UUID{{1}}},
+		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{}},
+		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []kafka.UUID{{1}}},
 		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: Tags{{77, []byte("x")}}},
 	} {
 		b, err := AppendRecord(nil, rec, schemas[rec.RecordKey()].maxVersion)

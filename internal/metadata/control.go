@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"reflect"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // ControlType is the type in the key of a control record.
@@ -27,7 +29,7 @@ type ControlRecord interface {
 // Voter names a voter in a LeaderChange.
 type Voter struct {
 	VoterID          int32
-	VoterDirectoryID UUID `kafka:"since=1"`
+	VoterDirectoryID kafka.UUID `kafka:"since=1"`
 	Unknown          Tags
 }
 
@@ -79,7 +81,7 @@ type VersionRange struct {
 // VotersEntry is one voter with all that the others need to know of it.
 type VotersEntry struct {
 	VoterID             int32
-	VoterDirectoryID    UUID
+	VoterDirectoryID    kafka.UUID
 	Endpoints           []VoterEndpoint
 	KRaftVersionFeature VersionRange
 	Unknown             Tags

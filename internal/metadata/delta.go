@@ -3,6 +3,8 @@ package metadata
 import (
 	"fmt"
 	"maps"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Delta collects the records after an image and makes the next image. It is owned by one goroutine.
@@ -21,7 +23,7 @@ type Delta struct {
 // nothing differs.
 type Changes struct {
 	// Topics by id; a topic that was made and removed again within the delta is listed as removed.
-	Topics map[UUID]*TopicChange
+	Topics map[kafka.UUID]*TopicChange
 	// Brokers and Controllers by id, also removed ones.
 	Brokers     map[int32]bool
 	Controllers map[int32]bool
@@ -44,11 +46,11 @@ type TopicChange struct {
 }
 
 func newChanges() Changes {
-	return Changes{Topics: map[UUID]*TopicChange{}, Brokers: map[int32]bool{}, Controllers: map[int32]bool{}, Configs: map[ConfigResource]bool{}, Quotas: map[string]bool{}}
+	return Changes{Topics: map[kafka.UUID]*TopicChange{}, Brokers: map[int32]bool{}, Controllers: map[int32]bool{}, Configs: map[ConfigResource]bool{}, Quotas: map[string]bool{}}
 }
 
 func (c Changes) clone() Changes {
-	topics := make(map[UUID]*TopicChange, len(c.Topics))
+	topics := make(map[kafka.UUID]*TopicChange, len(c.Topics))
 	for id, t := range c.Topics {
 		copied := *t
 		copied.Partitions = maps.Clone(t.Partitions)
@@ -60,7 +62,7 @@ func (c Changes) clone() Changes {
 	return c
 }
 
-func (c Changes) topic(id UUID, name string) *TopicChange {
+func (c Changes) topic(id kafka.UUID, name string) *TopicChange {
 	t := c.Topics[id]
 	if t == nil {
 		t = &TopicChange{Name: name, Partitions: map[int32]bool{}}

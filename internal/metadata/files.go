@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // MetaProperties says to which cluster and node a log directory belongs. Absent values are nil or the zero id.
@@ -15,7 +16,7 @@ type MetaProperties struct {
 	Version     int
 	ClusterID   string
 	NodeID      *int32
-	DirectoryID UUID
+	DirectoryID kafka.UUID
 }
 
 // MetaPropertiesError names the key that makes a meta.properties unusable.
@@ -62,7 +63,7 @@ func ParseMetaProperties(text []byte) (MetaProperties, error) {
 		return m, &MetaPropertiesError{"node.id", "", "is required"}
 	}
 	if text, ok := values["directory.id"]; ok {
-		id, err := ParseUUID(text)
+		id, err := kafka.ParseUUID(text)
 		if err != nil {
 			return m, &MetaPropertiesError{"directory.id", text, err.Error()}
 		}
@@ -84,7 +85,7 @@ func (m MetaProperties) Format() []byte {
 		key := [...]string{"broker.id", "node.id"}[m.Version]
 		props = append(props, config.Property{Key: key, Value: strconv.Itoa(int(*m.NodeID))})
 	}
-	if m.DirectoryID != ZeroUUID {
+	if m.DirectoryID != kafka.ZeroUUID {
 		props = append(props, config.Property{Key: "directory.id", Value: m.DirectoryID.String()})
 	}
 	return []byte(config.FormatProperties(props))
@@ -96,7 +97,7 @@ type QuorumState struct {
 	LeaderEpoch int32
 	VotedID     int32
 	// VotedDirectoryID is kept at version 1 only.
-	VotedDirectoryID UUID
+	VotedDirectoryID kafka.UUID
 	// CurrentVoters is kept at version 0 only.
 	CurrentVoters []int32
 	DataVersion   int16
@@ -117,11 +118,11 @@ type quorumVoter struct {
 }
 
 type quorumStateV1 struct {
-	LeaderID         int32 `json:"leaderId"`
-	LeaderEpoch      int32 `json:"leaderEpoch"`
-	VotedID          int32 `json:"votedId"`
-	VotedDirectoryID UUID  `json:"votedDirectoryId"`
-	DataVersion      int16 `json:"data_version"`
+	LeaderID         int32      `json:"leaderId"`
+	LeaderEpoch      int32      `json:"leaderEpoch"`
+	VotedID          int32      `json:"votedId"`
+	VotedDirectoryID kafka.UUID `json:"votedDirectoryId"`
+	DataVersion      int16      `json:"data_version"`
 }
 
 // QuorumStateError says why a quorum-state file is unusable.

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Image is the state of the cluster after all records up to an offset. It never changes and may be read
@@ -16,12 +18,12 @@ type Image struct {
 	brokers     Map[int32, *BrokerRegistration]
 	controllers Map[int32, *ControllerRegistration]
 	topics      Map[string, *Topic]
-	topicNames  Map[UUID, string]
+	topicNames  Map[kafka.UUID, string]
 	configs     Map[ConfigResource, Map[string, string]]
 	quotas      Map[string, *ClientQuota]
 	// nextProducerID is -1 until a block was given out.
 	nextProducerID int64
-	acls           Map[UUID, *AccessControlEntryRecord]
+	acls           Map[kafka.UUID, *AccessControlEntryRecord]
 	scram          Map[ScramKey, *UserScramCredentialRecord]
 	tokens         Map[string, *DelegationTokenRecord]
 	// before is the image at BeginTransaction while a metadata transaction is open, nil otherwise.
@@ -37,11 +39,11 @@ func EmptyImage() *Image {
 		brokers:        newOrderedMap[int32, *BrokerRegistration](),
 		controllers:    newOrderedMap[int32, *ControllerRegistration](),
 		topics:         newOrderedMap[string, *Topic](),
-		topicNames:     newMap[UUID, string](UUID.Compare),
+		topicNames:     newMap[kafka.UUID, string](kafka.UUID.Compare),
 		configs:        newMap[ConfigResource, Map[string, string]](ConfigResource.compare),
 		quotas:         newOrderedMap[string, *ClientQuota](),
 		nextProducerID: -1,
-		acls:           newMap[UUID, *AccessControlEntryRecord](UUID.Compare),
+		acls:           newMap[kafka.UUID, *AccessControlEntryRecord](kafka.UUID.Compare),
 		scram:          newMap[ScramKey, *UserScramCredentialRecord](ScramKey.compare),
 		tokens:         newOrderedMap[string, *DelegationTokenRecord](),
 	}

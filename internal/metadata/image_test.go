@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // sameState compares what two images would write into a snapshot.
@@ -54,17 +56,17 @@ func sampleLog() []Record {
 		&RegisterControllerRecord{ControllerID: 1, IncarnationID: inc, EndPoints: []Endpoint{}, Features: []FeatureRange{}},
 		&RegisterControllerRecord{ControllerID: 2, IncarnationID: inc},
 		&UnregisterControllerRecord{ControllerID: 2},
-		&RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, Fenced: true, LogDirs: []UUID{d1, d2}},
-		&RegisterBrokerRecord{BrokerID: 2, IncarnationID: inc, BrokerEpoch: 8, Fenced: true, LogDirs: []UUID{tid}},
-		&RegisterBrokerRecord{BrokerID: 3, IncarnationID: inc, BrokerEpoch: 9, Fenced: true, LogDirs: []UUID{inc}},
+		&RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, Fenced: true, LogDirs: []kafka.UUID{d1, d2}},
+		&RegisterBrokerRecord{BrokerID: 2, IncarnationID: inc, BrokerEpoch: 8, Fenced: true, LogDirs: []kafka.UUID{tid}},
+		&RegisterBrokerRecord{BrokerID: 3, IncarnationID: inc, BrokerEpoch: 9, Fenced: true, LogDirs: []kafka.UUID{inc}},
 		&BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1},
-		&BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, LogDirs: []UUID{d1}},
+		&BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, LogDirs: []kafka.UUID{d1}},
 		&UnfenceBrokerRecord{ID: 2, Epoch: 8},
 		&FenceBrokerRecord{ID: 2, Epoch: 8},
 		&UnregisterBrokerRecord{BrokerID: 3, BrokerEpoch: 9},
 		&TopicRecord{Name: "foo", TopicID: tid},
-		&PartitionRecord{PartitionID: 0, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []UUID{d1, DirUnassigned}},
-		&PartitionRecord{PartitionID: 1, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []UUID{d1, DirUnassigned}},
+		&PartitionRecord{PartitionID: 0, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []kafka.UUID{d1, kafka.DirUnassigned}},
+		&PartitionRecord{PartitionID: 1, TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, Directories: []kafka.UUID{d1, kafka.DirUnassigned}},
 		change, elr,
 		&TopicRecord{Name: "bar", TopicID: other},
 		&ConfigRecord{ResourceType: ResourceTopic, ResourceName: "bar", Name: "retention.ms", Value: new("1")},
@@ -161,7 +163,7 @@ func TestM006_snapshot_round_trip(t *testing.T) {
 func TestReplayPartitionRules(t *testing.T) {
 	t.Parallel()
 	p := newPartition(&PartitionRecord{TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, LeaderEpoch: 4, PartitionEpoch: 6})
-	if !reflect.DeepEqual(p.Directories, []UUID{DirMigrating, DirMigrating}) {
+	if !reflect.DeepEqual(p.Directories, []kafka.UUID{kafka.DirMigrating, kafka.DirMigrating}) {
 		t.Error("directories", p.Directories)
 	}
 	isr := NewPartitionChange(tid, 0)
@@ -174,10 +176,10 @@ func TestReplayPartitionRules(t *testing.T) {
 	if n := p.Change(same); n.LeaderEpoch != 5 || n.PartitionEpoch != 7 {
 		t.Errorf("%+v", n)
 	}
-	p.Directories = []UUID{d1, d2}
+	p.Directories = []kafka.UUID{d1, d2}
 	replicas := NewPartitionChange(tid, 0)
 	replicas.Replicas = []int32{1, 2, 3}
-	if n := p.Change(replicas); !reflect.DeepEqual(n.Directories, make([]UUID, 3)) {
+	if n := p.Change(replicas); !reflect.DeepEqual(n.Directories, make([]kafka.UUID, 3)) {
 		t.Errorf("%+v", n)
 	}
 	img := replayAll(t, EmptyImage(), 0, sampleLog())
@@ -303,21 +305,21 @@ func TestUUID(t *testing.T) {
 	t.Parallel()
 	random := rand.NewChaCha8([32]byte{1})
 	for range 1000 {
-		u := NewUUID(random)
-		if back, err := ParseUUID(u.String()); err != nil || back != u || u.Reserved() || bytes.ContainsRune([]byte(u.String()), '-') {
+		u := kafka.NewUUID(random)
+		if back, err := kafka.ParseUUID(u.String()); err != nil || back != u || u.Reserved() || bytes.ContainsRune([]byte(u.String()), '-') {
 			t.Fatal(u, back, err)
 		}
 	}
-	if DirLost.String() != "AAAAAAAAAAAAAAAAAAAAAg" || DirMigrating.String() != "AAAAAAAAAAAAAAAAAAAAAA" || d1.String() != "ICEiIyQlJicoKSorLC0uLw" {
+	if kafka.DirLost.String() != "AAAAAAAAAAAAAAAAAAAAAg" || kafka.DirMigrating.String() != "AAAAAAAAAAAAAAAAAAAAAA" || d1.String() != "ICEiIyQlJicoKSorLC0uLw" {
 		t.Error("text forms")
 	}
 	for text, want := range map[string]bool{"AAAAAAAAAAAAAAAAAAAAYw": true, "AAAAAAAAAAAAAAAAAAAAZA": false, "AAAAAAAAAAD__________w": true} {
-		if u, err := ParseUUID(text); err != nil || u.Reserved() != want {
+		if u, err := kafka.ParseUUID(text); err != nil || u.Reserved() != want {
 			t.Error(text, u.Reserved(), err)
 		}
 	}
 	for _, bad := range []string{"", "x", "AAAAAAAAAAAAAAAAAAAAA+"} {
-		if _, err := ParseUUID(bad); !errors.As(err, new(*UUIDError)) {
+		if _, err := kafka.ParseUUID(bad); !errors.As(err, new(*kafka.UUIDError)) {
 			t.Error(bad, err)
 		}
 	}
@@ -370,7 +372,7 @@ func TestM011_record_versions_by_level(t *testing.T) {
 		}
 	}
 	for rec, want := range map[*BrokerRegistrationChangeRecord]int16{
-		{Fenced: 1}: 0, {InControlledShutdown: 1}: 1, {LogDirs: []UUID{d1}}: 2, {CordonedLogDirs: []UUID{}}: 3,
+		{Fenced: 1}: 0, {InControlledShutdown: 1}: 1, {LogDirs: []kafka.UUID{d1}}: 2, {CordonedLogDirs: []kafka.UUID{}}: 3,
 	} {
 		if got := LevelLatest.RecordVersion(rec); got != want {
 			t.Errorf("%+v at %d", rec, got)

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 const kafkaDir = "../../test/reference/testdata/kafka-4.4.0/datadir"
@@ -171,7 +173,7 @@ func TestM009_kafka_side_files(t *testing.T) {
 		t.Fatal(err)
 	}
 	m, err := ParseMetaProperties(text)
-	if err != nil || m.Version != 1 || m.ClusterID != "SteleReferenceCluster1" || *m.NodeID != 1 || m.DirectoryID == ZeroUUID {
+	if err != nil || m.Version != 1 || m.ClusterID != "SteleReferenceCluster1" || *m.NodeID != 1 || m.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v %v", m, err)
 	}
 	if again, err := ParseMetaProperties(m.Format()); err != nil || again.DirectoryID != m.DirectoryID || *again.NodeID != 1 {

@@ -9,6 +9,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"reflect"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Record is one record of the metadata log, a pointer to one of the structs below.
@@ -38,15 +40,15 @@ type FeatureRange struct {
 type RegisterBrokerRecord struct {
 	BrokerID             int32
 	IsMigratingZkBroker  bool `kafka:"since=2"`
-	IncarnationID        UUID
+	IncarnationID        kafka.UUID
 	BrokerEpoch          int64
 	EndPoints            []Endpoint
 	Features             []FeatureRange
 	Rack                 *string
-	Fenced               bool   `kafka:"default=true"`
-	InControlledShutdown bool   `kafka:"since=1"`
-	LogDirs              []UUID `kafka:"since=3,tag=0"`
-	CordonedLogDirs      []UUID `kafka:"since=4,tag=1,nullable"`
+	Fenced               bool         `kafka:"default=true"`
+	InControlledShutdown bool         `kafka:"since=1"`
+	LogDirs              []kafka.UUID `kafka:"since=3,tag=0"`
+	CordonedLogDirs      []kafka.UUID `kafka:"since=4,tag=1,nullable"`
 	Unknown              Tags
 }
 
@@ -60,25 +62,25 @@ type UnregisterBrokerRecord struct {
 // TopicRecord adds a topic without partitions.
 type TopicRecord struct {
 	Name    string
-	TopicID UUID
+	TopicID kafka.UUID
 	Unknown Tags
 }
 
 // PartitionRecord adds or replaces a partition.
 type PartitionRecord struct {
 	PartitionID            int32 `kafka:"default=-1"`
-	TopicID                UUID
+	TopicID                kafka.UUID
 	Replicas               []int32
 	ISR                    []int32
 	RemovingReplicas       []int32
 	AddingReplicas         []int32
-	Leader                 int32   `kafka:"default=-1"`
-	LeaderRecoveryState    int8    `kafka:"tag=0"`
-	LeaderEpoch            int32   `kafka:"default=-1"`
-	PartitionEpoch         int32   `kafka:"default=-1"`
-	Directories            []UUID  `kafka:"since=1"`
-	EligibleLeaderReplicas []int32 `kafka:"since=2,tag=1,nullable"`
-	LastKnownELR           []int32 `kafka:"since=2,tag=2,nullable"`
+	Leader                 int32        `kafka:"default=-1"`
+	LeaderRecoveryState    int8         `kafka:"tag=0"`
+	LeaderEpoch            int32        `kafka:"default=-1"`
+	PartitionEpoch         int32        `kafka:"default=-1"`
+	Directories            []kafka.UUID `kafka:"since=1"`
+	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=1,nullable"`
+	LastKnownELR           []int32      `kafka:"since=2,tag=2,nullable"`
 	Unknown                Tags
 }
 
@@ -97,16 +99,16 @@ const LeaderUnchanged int32 = -2
 // PartitionChangeRecord changes a partition; nil, LeaderUnchanged and recovery state -1 leave things as they are.
 type PartitionChangeRecord struct {
 	PartitionID            int32 `kafka:"default=-1"`
-	TopicID                UUID
-	ISR                    []int32 `kafka:"tag=0,nullable"`
-	Leader                 int32   `kafka:"tag=1,default=-2"`
-	Replicas               []int32 `kafka:"tag=2,nullable"`
-	RemovingReplicas       []int32 `kafka:"tag=3,nullable"`
-	AddingReplicas         []int32 `kafka:"tag=4,nullable"`
-	LeaderRecoveryState    int8    `kafka:"tag=5,default=-1"`
-	EligibleLeaderReplicas []int32 `kafka:"since=2,tag=6,nullable"`
-	LastKnownELR           []int32 `kafka:"since=2,tag=7,nullable"`
-	Directories            []UUID  `kafka:"since=1,tag=8,nullable"`
+	TopicID                kafka.UUID
+	ISR                    []int32      `kafka:"tag=0,nullable"`
+	Leader                 int32        `kafka:"tag=1,default=-2"`
+	Replicas               []int32      `kafka:"tag=2,nullable"`
+	RemovingReplicas       []int32      `kafka:"tag=3,nullable"`
+	AddingReplicas         []int32      `kafka:"tag=4,nullable"`
+	LeaderRecoveryState    int8         `kafka:"tag=5,default=-1"`
+	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=6,nullable"`
+	LastKnownELR           []int32      `kafka:"since=2,tag=7,nullable"`
+	Directories            []kafka.UUID `kafka:"since=1,tag=8,nullable"`
 	Unknown                Tags
 }
 
@@ -126,7 +128,7 @@ type UnfenceBrokerRecord struct {
 
 // RemoveTopicRecord removes a topic with its partitions and settings.
 type RemoveTopicRecord struct {
-	TopicID UUID
+	TopicID kafka.UUID
 	Unknown Tags
 }
 
@@ -188,16 +190,16 @@ type ProducerIDsRecord struct {
 type BrokerRegistrationChangeRecord struct {
 	BrokerID             int32
 	BrokerEpoch          int64
-	Fenced               int8   `kafka:"tag=0"`
-	InControlledShutdown int8   `kafka:"since=1,tag=1"`
-	LogDirs              []UUID `kafka:"since=2,tag=2"`
-	CordonedLogDirs      []UUID `kafka:"since=3,tag=3,nullable"`
+	Fenced               int8         `kafka:"tag=0"`
+	InControlledShutdown int8         `kafka:"since=1,tag=1"`
+	LogDirs              []kafka.UUID `kafka:"since=2,tag=2"`
+	CordonedLogDirs      []kafka.UUID `kafka:"since=3,tag=3,nullable"`
 	Unknown              Tags
 }
 
 // AccessControlEntryRecord adds an access rule.
 type AccessControlEntryRecord struct {
-	ID             UUID
+	ID             kafka.UUID
 	ResourceType   int8
 	ResourceName   string
 	PatternType    int8
@@ -210,7 +212,7 @@ type AccessControlEntryRecord struct {
 
 // RemoveAccessControlEntryRecord removes an access rule.
 type RemoveAccessControlEntryRecord struct {
-	ID      UUID
+	ID      kafka.UUID
 	Unknown Tags
 }
 
@@ -254,7 +256,7 @@ type RemoveDelegationTokenRecord struct {
 // RegisterControllerRecord replaces the registration of a controller.
 type RegisterControllerRecord struct {
 	ControllerID     int32
-	IncarnationID    UUID
+	IncarnationID    kafka.UUID
 	ZkMigrationReady bool
 	EndPoints        []Endpoint
 	Features         []FeatureRange

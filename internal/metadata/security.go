@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // ScramKey is a user's credential for one mechanism (1 SHA-256, 2 SHA-512).
@@ -17,7 +19,7 @@ func (k ScramKey) compare(o ScramKey) int {
 }
 
 // ACLs are the access rules by id. The records must not be changed.
-func (i *Image) ACLs() Map[UUID, *AccessControlEntryRecord] { return i.acls }
+func (i *Image) ACLs() Map[kafka.UUID, *AccessControlEntryRecord] { return i.acls }
 
 // ScramCredentials are all credentials. The records must not be changed.
 func (i *Image) ScramCredentials() Map[ScramKey, *UserScramCredentialRecord] { return i.scram }

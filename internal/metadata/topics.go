@@ -3,6 +3,8 @@ package metadata
 import (
 	"fmt"
 	"slices"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Leader recovery states.
@@ -19,7 +21,7 @@ type Partition struct {
 	ID       int32
 	Replicas []int32
 	// Directories says where each replica is, in the order of Replicas.
-	Directories      []UUID
+	Directories      []kafka.UUID
 	ISR              []int32
 	RemovingReplicas []int32
 	AddingReplicas   []int32
@@ -38,16 +40,16 @@ func (p *Partition) Reassigning() bool {
 }
 
 // Directory is where the replica on a broker is; false when the broker has none.
-func (p *Partition) Directory(broker int32) (UUID, bool) {
+func (p *Partition) Directory(broker int32) (kafka.UUID, bool) {
 	at := slices.Index(p.Replicas, broker)
 	if at < 0 || at >= len(p.Directories) {
-		return UUID{}, false
+		return kafka.UUID{}, false
 	}
 	return p.Directories[at], true
 }
 
 // Record is the partition as a record.
-func (p *Partition) Record(topic UUID) *PartitionRecord {
+func (p *Partition) Record(topic kafka.UUID) *PartitionRecord {
 	return &PartitionRecord{
 		PartitionID: p.ID, TopicID: topic, Replicas: p.Replicas, ISR: p.ISR, RemovingReplicas: p.RemovingReplicas, AddingReplicas: p.AddingReplicas,
 		Leader: p.Leader, LeaderRecoveryState: p.RecoveryState, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,
@@ -64,7 +66,7 @@ func nilIfEmpty(ids []int32) []int32 {
 
 // Topic is a topic with its partitions. It must not be changed.
 type Topic struct {
-	ID         UUID
+	ID         kafka.UUID
 	Name       string
 	partitions Map[int32, *Partition]
 }
@@ -85,7 +87,7 @@ func (i *Image) Topics() Map[string, *Topic] { return i.topics }
 func (i *Image) Topic(name string) (*Topic, bool) { return i.topics.Get(name) }
 
 // TopicByID returns a topic by id.
-func (i *Image) TopicByID(id UUID) (*Topic, bool) {
+func (i *Image) TopicByID(id kafka.UUID) (*Topic, bool) {
 	name, ok := i.topicNames.Get(id)
 	if !ok {
 		return nil, false
@@ -111,11 +113,11 @@ func newPartition(r *PartitionRecord) *Partition {
 }
 
 // directoriesFor fills in Migrating where a record does not say where the replicas are.
-func directoriesFor(replicas []int32, dirs []UUID) []UUID {
+func directoriesFor(replicas []int32, dirs []kafka.UUID) []kafka.UUID {
 	if len(dirs) > 0 {
 		return dirs
 	}
-	return make([]UUID, len(replicas))
+	return make([]kafka.UUID, len(replicas))
 }
 
 // Change is the partition after a change record.
@@ -154,7 +156,7 @@ func (p *Partition) Change(r *PartitionChangeRecord) *Partition {
 }
 
 // NewPartitionChange is a change record that changes nothing yet.
-func NewPartitionChange(topic UUID, partition int32) *PartitionChangeRecord {
+func NewPartitionChange(topic kafka.UUID, partition int32) *PartitionChangeRecord {
 	return &PartitionChangeRecord{TopicID: topic, PartitionID: partition, Leader: LeaderUnchanged, LeaderRecoveryState: -1}
 }
 
@@ -218,7 +220,7 @@ func (d *Delta) replayTopics(rec Record) string {
 	return ""
 }
 
-func (d *Delta) setPartition(topic UUID, id int32, change func(*Partition) *Partition, must bool) string {
+func (d *Delta) setPartition(topic kafka.UUID, id int32, change func(*Partition) *Partition, must bool) string {
 	i := &d.next
 	t, ok := i.TopicByID(topic)
 	if !ok {

@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/internal/metadata"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Errors of changes of the membership (KIP-853).
@@ -39,7 +40,7 @@ func (h *Host) AddVoter(ctx context.Context, v Voter) error {
 }
 
 // RemoveVoter takes a vote away, and returns when that is committed. The leader itself may be removed; it steps down then.
-func (h *Host) RemoveVoter(ctx context.Context, nodeID int32, directoryID metadata.UUID) error {
+func (h *Host) RemoveVoter(ctx context.Context, nodeID int32, directoryID kafka.UUID) error {
 	return h.changeVoters(ctx, func(done func(error)) { h.core.RemoveVoter(nodeID, directoryID, done) })
 }
 
@@ -74,7 +75,7 @@ func (c *Core) AddVoter(v Voter, done func(error)) {
 }
 
 // RemoveVoter is Host.RemoveVoter, which is over when done hears of it.
-func (c *Core) RemoveVoter(nodeID int32, directoryID metadata.UUID, done func(error)) {
+func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error)) {
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		i := slices.IndexFunc(now, func(o Voter) bool { return o.VoterID == nodeID && o.VoterDirectoryID == directoryID })
 		switch {

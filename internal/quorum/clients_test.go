@@ -8,9 +8,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/controller"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // M-033: of three controllers each that does not lead answers an observer's fetch with 6, or 74 under an older epoch, and
@@ -47,7 +49,7 @@ func TestM033_who_does_not_lead_names_the_leader(t *testing.T) {
 }
 
 // createTopic asks one controller for a topic, once.
-func createTopic(ctx context.Context, h *Host, name string) (id metadata.UUID, err error) {
+func createTopic(ctx context.Context, h *Host, name string) (id kafka.UUID, err error) {
 	reply, err := h.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: 1}}
@@ -72,14 +74,14 @@ func TestM055_controller_killed_amid_creations(t *testing.T) {
 		defer tc.close()
 		_, active := tc.leader()
 		_, err := active.Do(t.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: metadata.UUID{1}, BrokerEpoch: next, LogDirs: []metadata.UUID{{9}}}}}, nil
+			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}}}}}, nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		type outcome struct {
 			name string
-			id   metadata.UUID
+			id   kafka.UUID
 			err  error
 		}
 		const topics, clients = 1000, 20
@@ -104,7 +106,7 @@ func TestM055_controller_killed_amid_creations(t *testing.T) {
 			}
 		}
 		close(names)
-		answered, failed := map[string]metadata.UUID{}, []string{}
+		answered, failed := map[string]kafka.UUID{}, []string{}
 		for range topics {
 			o := <-outcomes
 			switch {
@@ -132,7 +134,7 @@ func TestM055_controller_killed_amid_creations(t *testing.T) {
 		}
 		t.Logf("%d answered, %d failed, of which %d had been made", len(answered), len(failed), made)
 		tc.agree()
-		ids := map[metadata.UUID]string{}
+		ids := map[kafka.UUID]string{}
 		for name, topic := range active.Committed().Topics().All() {
 			if other, twice := ids[topic.ID]; twice {
 				t.Errorf("%s and %s have the same id", name, other)
@@ -170,7 +172,7 @@ func TestM053_producer_ids_over_failovers(t *testing.T) {
 		defer tc.close()
 		_, active := tc.leader()
 		epoch, err := active.Do(t.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: metadata.UUID{1}, BrokerEpoch: next, LogDirs: []metadata.UUID{{9}}}}, Reply: next}, nil
+			return controller.Result{Records: []metadata.Record{&metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: next, LogDirs: []kafka.UUID{{9}}}}, Reply: next}, nil
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -10,13 +10,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/controller"
-	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 // memNetwork carries messages between hosts in one process, each way in order, as long as neither side is cut off.
@@ -218,7 +220,7 @@ func TestVotersTimesAreDescribed(t *testing.T) {
 		describe := func() map[int32]kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 			req := kmsg.NewPtrDescribeQuorumRequest()
 			topic := kmsg.NewDescribeQuorumRequestTopic()
-			topic.Topic = TopicName
+			topic.Topic = kafka.MetadataTopic
 			topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 			req.Topics = append(req.Topics, topic)
 			resp, err := h.DescribeQuorum(t.Context(), req)

@@ -9,11 +9,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/controller"
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.etcd.io/raft/v3"
+
+	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
 )
 
 // Core is one voter of the quorum and its controller without goroutines and clocks: all that a Host decides. A Host drives
@@ -326,7 +328,7 @@ func (c *Core) follow() (changed bool) {
 	clear(c.heard)
 	clear(c.successors)
 	c.abandonChange()
-	c.log.Info("leader of the metadata log changed", "topic", TopicName, "partition", 0, "fromLeader", s.LeaderID,
+	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0, "fromLeader", s.LeaderID,
 		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term, "endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
 	return true
 }

@@ -9,6 +9,8 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // DescribeQuorum answers who leads, who votes, who watches, and how far each of them is. It may be called
@@ -21,7 +23,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 	}
 	status := h.core.Status()
 	// A request is about the one partition and nothing else, or none of it is answered.
-	about := len(req.Topics) == 1 && req.Topics[0].Topic == TopicName && len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
+	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
 	for _, t := range req.Topics {
 		topic := kmsg.NewDescribeQuorumResponseTopic()
 		topic.Topic = t.Topic

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -109,7 +109,7 @@ type heardVoter struct {
 	stated []Voter // the set it would form, or has formed, nil if it does not know all
 	formed bool
 	// past are directories it said it had before: what comes late of those is not believed.
-	past map[metadata.UUID]bool
+	past map[kafka.UUID]bool
 }
 
 // members is a set of voters without their endpoints, as text, for comparison.
@@ -142,7 +142,7 @@ func (f *Formation) Heard(from Identity, st Statement) {
 		next.past[known.voter.VoterDirectoryID] = true
 	}
 	if next.past == nil {
-		next.past = map[metadata.UUID]bool{}
+		next.past = map[kafka.UUID]bool{}
 	}
 	if len(stated) > 0 {
 		if set, err := decodeVoters(stated); err == nil {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
 )
@@ -88,7 +89,7 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 		t.Fatal("all have heard all, and no set is agreed on")
 	}
 	emptied := testVoter(3)
-	emptied.VoterDirectoryID = metadata.UUID{15: 99}
+	emptied.VoterDirectoryID = kafka.UUID{15: 99}
 	late := f[3]
 	f[3] = former(emptied, 1, 2, 3)
 	for range 3 {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -14,7 +15,7 @@ import (
 type Identity struct {
 	ClusterID   string
 	NodeID      int32
-	DirectoryID metadata.UUID
+	DirectoryID kafka.UUID
 }
 
 func (i Identity) String() string {
@@ -37,7 +38,7 @@ func endpointOf(v Voter, listener string) (metadata.VoterEndpoint, bool) {
 // RaftID is what raft calls the pair of node and directory. It is a hash of both, so it is never used again for a
 // new disk, needs no registry that could be lost with one, and is the same on every voter. It is never 0 (raft's
 // "nobody") nor one of the two largest values (raft's local threads).
-func RaftID(nodeID int32, directoryID metadata.UUID) uint64 {
+func RaftID(nodeID int32, directoryID kafka.UUID) uint64 {
 	seed := make([]byte, 0, 21)
 	seed = binary.BigEndian.AppendUint32(seed, uint32(nodeID))
 	if !mutantWipedVotes {
@@ -73,7 +74,7 @@ func (e *ForeignDiskError) Error() string {
 type ForeignVoterError struct {
 	Peer       Identity
 	ClusterID  string
-	Registered metadata.UUID
+	Registered kafka.UUID
 	Known      bool
 }
 

@@ -9,11 +9,13 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	pb "go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // SnapshotRules say when the metadata log is snapshotted and how much of it is kept. Zero fields take Kafka's
@@ -267,7 +269,7 @@ func (k *keeper) retire(now time.Time) error {
 	if _, err := k.store.log.Retain(now); err != nil {
 		return err
 	}
-	k.log.Info("metadata log start moved", "topic", TopicName, "partition", 0, "from", from, "to", base.EndOffset, "cause", "retention", "snapshot", oldest.String())
+	k.log.Info("metadata log start moved", "topic", kafka.MetadataTopic, "partition", 0, "from", from, "to", base.EndOffset, "cause", "retention", "snapshot", oldest.String())
 	k.list = slices.Clone(k.list[1:])
 	return k.remove(oldest, now)
 }
@@ -331,7 +333,7 @@ func (c *Core) snapshotFinished(s snapshotOutcome) error {
 	}
 	now := c.o.Now()
 	c.keeper.list = append(slices.Clone(c.keeper.list), s.place.snapshotID())
-	c.log.Info("metadata snapshot", "topic", TopicName, "partition", 0, "endOffset", s.place.EndOffset, "epoch", s.place.Term, "took", now.Sub(s.started))
+	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.place.EndOffset, "epoch", s.place.Term, "took", now.Sub(s.started))
 	if err := c.keeper.retain(now); err != nil {
 		return err
 	}

@@ -12,20 +12,22 @@ import (
 	"slices"
 	"testing"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	pb "go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
-	"pgregory.net/rapid"
 )
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 func testVoter(node int32) Voter {
 	return Voter{
-		VoterID: node, VoterDirectoryID: metadata.UUID{0: 0xd1, 15: byte(node)},
+		VoterID: node, VoterDirectoryID: kafka.UUID{0: 0xd1, 15: byte(node)},
 		Endpoints:           []metadata.VoterEndpoint{{Name: "CONTROLLER", Host: fmt.Sprintf("c%d", node), Port: uint16(9000 + node)}},
 		KRaftVersionFeature: metadata.VersionRange{Max: 1},
 	}

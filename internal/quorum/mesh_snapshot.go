@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stelelog/stele/internal/wire"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // snapshotPiece is how much of a snapshot is asked for at a time: controller.quorum.fetch.snapshot.max.bytes' default.
@@ -44,7 +46,7 @@ func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotReques
 	partition.CurrentLeaderEpoch, partition.Position = epoch, int64(len(d.bytes))
 	partition.SnapshotID.EndOffset, partition.SnapshotID.Epoch = d.id.EndOffset, d.id.Epoch
 	topic := kmsg.NewFetchSnapshotRequestTopic()
-	topic.Topic, topic.Partitions = TopicName, append(topic.Partitions, partition)
+	topic.Topic, topic.Partitions = kafka.MetadataTopic, append(topic.Partitions, partition)
 	req.Topics = append(req.Topics, topic)
 	return req
 }

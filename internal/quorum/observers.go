@@ -10,11 +10,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // observerExpiry is how long a silent observer stays in DescribeQuorum's list.
@@ -45,7 +47,7 @@ type observers struct {
 
 type observerKey struct {
 	id        int32
-	directory metadata.UUID
+	directory kafka.UUID
 }
 
 // observer is what one observer's fetches showed.
@@ -139,7 +141,7 @@ func ours(version int16, t *kmsg.FetchRequestTopic) bool {
 	if version >= 13 {
 		return t.TopicID == TopicID && t.Partitions[0].Partition == 0
 	}
-	return t.Topic == TopicName && t.Partitions[0].Partition == 0
+	return t.Topic == kafka.MetadataTopic && t.Partitions[0].Partition == 0
 }
 
 // waitAndRead fills the partition's answer and returns the status it was made under.
@@ -236,7 +238,7 @@ func (o *observers) note(req *kmsg.FetchRequest, offset int64, status *Status) {
 	if key.id < 0 {
 		return
 	}
-	if v, ok := status.voter(key.id); ok && (key.directory == metadata.UUID{} || v.VoterDirectoryID == key.directory) {
+	if v, ok := status.voter(key.id); ok && (key.directory == kafka.UUID{} || v.VoterDirectoryID == key.directory) {
 		return
 	}
 	now := o.now()
@@ -329,7 +331,7 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 }
 
 func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status, answer *kmsg.FetchSnapshotResponseTopicPartition) error {
-	if req.Topics[0].Topic != TopicName || part.Partition != 0 {
+	if req.Topics[0].Topic != kafka.MetadataTopic || part.Partition != 0 {
 		return ErrUnknownTopicOrPartition
 	}
 	if err := status.checkEpoch(part.CurrentLeaderEpoch); err != nil {

@@ -11,10 +11,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // fetchRequest is an observer's fetch, of newest version, under the host's epoch and without waiting.
@@ -23,7 +25,7 @@ func fetchRequest(version int16, leaderEpoch int32, offset int64, lastEpoch int3
 	req.Version, req.MaxBytes, req.SessionEpoch = version, 1<<20, -1
 	req.ReplicaID, req.ReplicaState.ID = 7, 7
 	topic := kmsg.NewFetchRequestTopic()
-	topic.Topic, topic.TopicID = TopicName, TopicID
+	topic.Topic, topic.TopicID = kafka.MetadataTopic, TopicID
 	part := kmsg.NewFetchRequestTopicPartition()
 	part.CurrentLeaderEpoch, part.FetchOffset, part.LastFetchedEpoch = leaderEpoch, offset, lastEpoch
 	topic.Partitions = append(topic.Partitions, part)
@@ -249,7 +251,7 @@ func TestM038_fetch_snapshot(t *testing.T) {
 		req := kmsg.NewPtrFetchSnapshotRequest()
 		req.Version, req.MaxBytes = 1, 7
 		topic := kmsg.NewFetchSnapshotRequestTopic()
-		topic.Topic = TopicName
+		topic.Topic = kafka.MetadataTopic
 		part := kmsg.NewFetchSnapshotRequestTopicPartition()
 		part.CurrentLeaderEpoch, part.SnapshotID.EndOffset, part.SnapshotID.Epoch = 1, id.EndOffset, id.Epoch
 		topic.Partitions = append(topic.Partitions, part)
@@ -382,14 +384,14 @@ func TestDescribeQuorum(t *testing.T) {
 			return resp
 		}
 		// A request about anything else too is not answered.
-		for _, names := range [][]string{{"a"}, {TopicName, "a"}, {TopicName, TopicName}} {
+		for _, names := range [][]string{{"a"}, {kafka.MetadataTopic, "a"}, {kafka.MetadataTopic, kafka.MetadataTopic}} {
 			resp := ask(names...)
 			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 || p.ErrorCode != 3 || p.ErrorMessage == nil || *p.ErrorMessage == "" || p.LeaderID != 0 || p.HighWatermark != 0 || len(p.CurrentVoters) != 0 {
 				t.Errorf("%v: answer %+v", names, resp)
 			}
 		}
 		describe := func() kmsg.DescribeQuorumResponseTopicPartition {
-			resp := ask(TopicName)
+			resp := ask(kafka.MetadataTopic)
 			if len(resp.Nodes) != 1 || len(resp.Nodes[0].Listeners) != 1 || resp.ErrorMessage == nil || *resp.ErrorMessage != "" {
 				t.Errorf("answer %+v", resp)
 			}

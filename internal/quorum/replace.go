@@ -5,9 +5,10 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/metadata"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
 )
 
 // replaceAfterTicks is how long a voter must be silent, while an empty controller responds at its address, before it
@@ -17,7 +18,7 @@ const replaceAfterTicks = 4 * ticksPerElection
 
 // successor is an empty controller that responds at the address of a voter, with that voter's node id.
 type successor struct {
-	directory metadata.UUID
+	directory kafka.UUID
 	since     uint64 // Core.ticks at the first response
 }
 

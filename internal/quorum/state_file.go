@@ -8,10 +8,12 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/vfs"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 const (
@@ -220,7 +222,7 @@ func readState(fsys vfs.FS, dir string, self Identity) (state, error) {
 // StoredDirectoryID is the directory id under which the quorum state in a metadata directory was written; ok is false
 // where there is none that can be read. A voter that lost only the id in meta.properties is still that voter: a new id
 // would make it a stranger to its own quorum.
-func StoredDirectoryID(fsys vfs.FS, dir string) (id metadata.UUID, ok bool) {
+func StoredDirectoryID(fsys vfs.FS, dir string) (id kafka.UUID, ok bool) {
 	data, err := vfs.ReadFile(fsys, filepath.Join(partitionDir(dir), stateFileName))
 	if err != nil {
 		return id, false

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
@@ -20,8 +21,6 @@ import (
 )
 
 const (
-	// TopicName and TopicID are what the metadata log is called; it has partition 0 only.
-	TopicName = "__cluster_metadata"
 
 	// recentBytes bounds the entries kept in memory: the tail, which is what raft reads back at once.
 	recentBytes = 4 << 20
@@ -102,7 +101,7 @@ func openStorage(o storageOptions) (*storage, error) {
 		return nil, err
 	}
 	l, err := log.Open(log.Options{
-		FS: o.fs, Dir: o.dir, Topic: TopicName, Partition: 0, TopicID: TopicID, Config: o.logConfig,
+		FS: o.fs, Dir: o.dir, Topic: kafka.MetadataTopic, Partition: 0, TopicID: TopicID, Config: o.logConfig,
 		// Every append is synced before the next thing happens, so what a snapshot holds is on disk.
 		RecoveryPoint: st.snapshot.EndOffset, LogStart: st.base.EndOffset, HighWatermark: -1, Now: o.now, Logger: o.logger,
 	})
@@ -609,4 +608,6 @@ func (s *storage) place(offset int64) (position, error) {
 func (s *storage) close() error { return errors.Join(s.persistCommit(), s.log.Close()) }
 
 // partitionDir is the directory of the metadata log inside a metadata directory.
-func partitionDir(metadataDir string) string { return filepath.Join(metadataDir, TopicName+"-0") }
+func partitionDir(metadataDir string) string {
+	return filepath.Join(metadataDir, kafka.MetadataTopic+"-0")
+}

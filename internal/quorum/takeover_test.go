@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
@@ -285,7 +286,7 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	}
 
 	k.Voters = []int32{1, 2, 3}
-	k.VoterSet[0].VoterDirectoryID = metadata.UUID{1: 9}
+	k.VoterSet[0].VoterDirectoryID = kafka.UUID{1: 9}
 	if found := k.Problems(kafkaIdentity()); len(found) != 2 || !strings.Contains(found[0], "1, 2, 3") || !strings.Contains(found[1], "directory id") {
 		t.Errorf("%q", found)
 	}

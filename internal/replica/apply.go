@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -25,7 +26,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	m.image.Store(img)
-	failed, err := m.o.Dirs.Load(ctx, func(tp log.TopicPartition, id [16]byte) log.Verdict { return m.judge(img, tp, id) })
+	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict { return m.judge(img, tp, id) })
 	for tp, why := range failed {
 		if t, ok := img.Topic(tp.Topic); ok {
 			if state, ok := t.Partition(tp.Partition); ok {
@@ -40,7 +41,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 }
 
 // judge says whether the log of tp, whose topic id is id, belongs to this broker.
-func (m *Manager) judge(img *metadata.Image, tp log.TopicPartition, id [16]byte) log.Verdict {
+func (m *Manager) judge(img *metadata.Image, tp kafka.TopicPartition, id [16]byte) log.Verdict {
 	t, ok := img.Topic(tp.Topic)
 	switch {
 	case id == [16]byte{}:
@@ -157,7 +158,7 @@ func (m *Manager) dropVanished(img *metadata.Image, tell *storm) {
 }
 
 // dropTopic removes all partitions of a topic that was deleted.
-func (m *Manager) dropTopic(id metadata.UUID, tell *storm) {
+func (m *Manager) dropTopic(id kafka.UUID, tell *storm) {
 	for _, p := range m.partitions() {
 		if p.topicID == id {
 			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", tell)
@@ -173,7 +174,7 @@ func (m *Manager) drop(p *Partition, err error, cause string, tell *storm) {
 	m.traffic.leave(p.topic)
 	p.stop(err)
 	tell.dropped(p, cause)
-	if err := m.o.Dirs.Delete(log.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
+	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
 		m.o.Logger.Error("replica not deleted", "topic", p.topic, "partition", p.id, "error", err)
 		_ = p.failedIO(err)
 	}
@@ -193,7 +194,7 @@ func (m *Manager) dropMoved(changed []assignment, tell *storm) {
 func (m *Manager) hosted(a assignment) *Partition {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.byName[topicPartition{a.topic.Name, a.state.ID}]
+	return m.byName[kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}]
 }
 
 // createMissing makes the logs of partitions that are new here, several at a time.
@@ -267,8 +268,8 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	c := m.o.TopicConfig(img, t.Name)
 	assigned, _ := state.Directory(m.o.BrokerID)
 	// A replica that has never been placed, or a partition that has never changed, cannot have a log already.
-	isNew := assigned == metadata.DirUnassigned || state.PartitionEpoch == 0
-	tp := log.TopicPartition{Topic: t.Name, Partition: state.ID}
+	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
+	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
 	l, err := place.Create(tp, t.ID, c.Log, isNew)
 	if err != nil {
 		return err
@@ -290,10 +291,10 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	assigned, _ := a.state.Directory(m.o.BrokerID)
 	path, known := m.o.Directories[assigned]
-	tp := log.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
+	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
 	// The controller hears of a move before the swap: the directory that it names may hold only the copy.
 	known = known && !m.o.Dirs.HasOrphanedFuture(tp, a.topic.ID)
-	if known || len(m.o.Directories) == 0 || assigned == metadata.DirUnassigned || a.state.PartitionEpoch == 0 {
+	if known || len(m.o.Directories) == 0 || assigned == kafka.DirUnassigned || a.state.PartitionEpoch == 0 {
 		return path, nil
 	}
 	if path, found := m.o.Dirs.Holds(tp); found {
@@ -303,7 +304,7 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	if len(countedOn) == 0 { // the next leader is one of these (KIP-966)
 		countedOn = slices.Concat(a.state.ELR, a.state.LastKnownELR)
 	}
-	if assigned == metadata.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
+	if assigned == kafka.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
 		return "", nil
 	}
 	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing}
@@ -311,7 +312,7 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 
 // notOpened keeps why a partition that belongs here has no log, as the answer to whoever asks for it.
 func (m *Manager) notOpened(a assignment, err error) {
-	tp := topicPartition{a.topic.Name, a.state.ID}
+	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
 	m.mu.Lock()
 	before := m.unopened[tp]
 	m.unopened[tp] = err
@@ -328,7 +329,7 @@ func (m *Manager) notOpened(a assignment, err error) {
 		}
 		return
 	}
-	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == metadata.DirLost {
+	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
 		return // reported already
 	}
 	m.o.Logger.Error("replica not opened", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
@@ -343,7 +344,7 @@ func (m *Manager) notOpened(a assignment, err error) {
 // retryUnopened opens the partitions for which there was no room on disk.
 func (m *Manager) retryUnopened() {
 	m.mu.RLock()
-	var wait []topicPartition
+	var wait []kafka.TopicPartition
 	for tp, err := range m.unopened {
 		if log.IsFull(err) {
 			wait = append(wait, tp)
@@ -366,8 +367,8 @@ func (m *Manager) retryUnopened() {
 	}
 	var again []assignment
 	for _, tp := range wait {
-		if t, ok := img.Topic(tp.topic); ok {
-			if state, ok := t.Partition(tp.partition); ok {
+		if t, ok := img.Topic(tp.Topic); ok {
+			if state, ok := t.Partition(tp.Partition); ok {
 				again = append(again, assignment{t, state})
 			}
 		}
@@ -385,16 +386,16 @@ func (m *Manager) forgetUnopened(img *metadata.Image) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for tp := range m.unopened {
-		if state, ok := img.Partition(tp.topic, tp.partition); !ok || !slices.Contains(state.Replicas, m.o.BrokerID) {
+		if state, ok := img.Partition(tp.Topic, tp.Partition); !ok || !slices.Contains(state.Replicas, m.o.BrokerID) {
 			delete(m.unopened, tp)
 		}
 	}
 }
 
 // lost tells the controller that a replica of ours is of no use, so that it stops counting on it.
-func (m *Manager) lost(topic metadata.UUID, partition int32) {
+func (m *Manager) lost(topic kafka.UUID, partition int32) {
 	if m.o.DirectoryAssigned != nil {
-		m.o.DirectoryAssigned(topic, partition, metadata.DirLost)
+		m.o.DirectoryAssigned(topic, partition, kafka.DirLost)
 	}
 }
 
@@ -479,7 +480,7 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 	}
 }
 
-func directoryOf(state *metadata.Partition, broker int32) metadata.UUID {
+func directoryOf(state *metadata.Partition, broker int32) kafka.UUID {
 	id, _ := state.Directory(broker)
 	return id
 }

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -76,9 +77,9 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	}
 	n.img = metadata.EmptyImage()
 	d := metadata.NewDelta(n.img)
-	id := metadata.UUID{9}
+	id := kafka.UUID{9}
 	for _, r := range []metadata.Record{&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)}} {
+		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
 		if err := d.Replay(r, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -167,7 +168,7 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	for i, name := range []string{"stays", "comes"} {
 		id := topicID(name)
 		for _, r := range []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id},
-			&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)}} {
+			&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
 			if err := d.Replay(r, int64(i)); err != nil {
 				t.Fatal(err)
 			}
@@ -207,7 +208,7 @@ func TestReassignedAway(t *testing.T) {
 	n.mustProduce("t", 1)
 	p := n.partition("t")
 	c := metadata.NewPartitionChange(topicID("t"), 0)
-	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]metadata.UUID, 1)
+	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]kafka.UUID, 1)
 	n.replay(c)
 	_, err := n.m.Partition("t", 0)
 	var not *core.NotLeaderOrFollowerError
@@ -356,19 +357,19 @@ func TestReplicasAreToldWhereTheyAre(t *testing.T) {
 	t.Parallel()
 	type told struct {
 		partition int32
-		dir       metadata.UUID
+		dir       kafka.UUID
 	}
 	reports := make(chan told, 10)
-	one, two := metadata.UUID{1, 1}, metadata.UUID{2, 2}
+	one, two := kafka.UUID{1, 1}, kafka.UUID{2, 2}
 	n := newNode(t, func(o *Options) {
-		o.Directories = map[metadata.UUID]string{one: "/data", two: "/data2"}
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, dir metadata.UUID) { reports <- told{p, dir} }
+		o.Directories = map[kafka.UUID]string{one: "/data", two: "/data2"}
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, dir kafka.UUID) { reports <- told{p, dir} }
 		o.Usage = func(string) (int64, int64, error) { return 100, 40, nil }
 	})
 	id := topicID("t")
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []metadata.UUID{one}},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []metadata.UUID{metadata.DirUnassigned}})
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{one}},
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{kafka.DirUnassigned}})
 	n.mustProduce("t", 5)
 	if r := <-reports; r != (told{1, one}) || len(reports) != 0 {
 		t.Errorf("%+v and %d more", r, len(reports))
@@ -395,7 +396,7 @@ func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
 	lived := metadata.NewPartitionChange(id, 0)
 	lived.Leader = 1
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)},
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)},
 		lived)
 	_, err := n.m.Partition("t", 0)
 	var storage *log.StorageError
@@ -414,20 +415,20 @@ func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
 // TestALogThatCannotBeOpenedIsReportedLost: its partition answers with the reason, the others work, and the controller is told.
 func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	t.Parallel()
-	lost := make(chan metadata.UUID, 10)
+	lost := make(chan kafka.UUID, 10)
 	n := newNode(t)
 	n.create("t", 2)
 	n.mustProduce("t", 2)
 	n.m.Close(context.Background(), -1)
 	n.start(func(o *Options) {
-		o.DirectoryAssigned = func(_ metadata.UUID, _ int32, dir metadata.UUID) { lost <- dir }
+		o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { lost <- dir }
 	})
 	t1, _ := n.img.Topic("t")
 	p0, _ := t1.Partition(0)
 	n.m.notOpened(assignment{t1, p0}, &log.CorruptError{Dir: "/data/t-0", Err: errors.New("epochs fall")})
 	_, err := n.m.Partition("t", 0)
 	var corrupt *log.CorruptError
-	if !errors.As(err, &corrupt) || <-lost != metadata.DirLost {
+	if !errors.As(err, &corrupt) || <-lost != kafka.DirLost {
 		t.Errorf("%v", err)
 	}
 	n.m.Apply(n.img, nil)
@@ -469,8 +470,8 @@ func TestACorruptLogIsGivenUp(t *testing.T) {
 	t.Parallel()
 	lost := make(chan int32, 10)
 	n := newNode(t, func(o *Options) {
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, dir metadata.UUID) {
-			if dir == metadata.DirLost {
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, dir kafka.UUID) {
+			if dir == kafka.DirLost {
 				lost <- p
 			}
 		}
@@ -519,25 +520,25 @@ func TestACorruptLogIsGivenUp(t *testing.T) {
 // sync is made, and one that lies in another directory after all is found there.
 func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	t.Parallel()
-	here, gone := metadata.UUID{1, 1}, metadata.UUID{2, 2}
+	here, gone := kafka.UUID{1, 1}, kafka.UUID{2, 2}
 	told := make(chan int32, 10)
 	with := func(o *Options) {
-		o.Directories = map[metadata.UUID]string{here: "/data"}
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, _ metadata.UUID) { told <- p }
+		o.Directories = map[kafka.UUID]string{here: "/data"}
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, _ kafka.UUID) { told <- p }
 	}
 	n := newNode(t, with)
 	id := topicID("t")
-	part := func(p int32, isr []int32, dir metadata.UUID) *metadata.PartitionRecord {
+	part := func(p int32, isr []int32, dir kafka.UUID) *metadata.PartitionRecord {
 		return &metadata.PartitionRecord{TopicID: id, PartitionID: p, Replicas: []int32{1, 2}, ISR: isr, Leader: -1, PartitionEpoch: 3,
-			Directories: []metadata.UUID{dir, {9}}}
+			Directories: []kafka.UUID{dir, {9}}}
 	}
-	if _, err := n.m.o.Dirs.Create(log.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
+	if _, err := n.m.o.Dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
 		t.Fatal(err)
 	}
 	eligible, lastKnown := part(5, nil, gone), part(6, nil, gone)
 	eligible.EligibleLeaderReplicas, lastKnown.LastKnownELR = []int32{1}, []int32{1}
-	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, metadata.DirLost),
-		part(3, []int32{1}, gone), part(4, []int32{1}, metadata.DirMigrating), eligible, lastKnown)
+	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, kafka.DirLost),
+		part(3, []int32{1}, gone), part(4, []int32{1}, kafka.DirMigrating), eligible, lastKnown)
 	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
 		var storage *log.StorageError

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -138,7 +138,7 @@ func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error)
 	p.mu.Lock()
 	low, known := p.state.LowWatermark(logStart, p.m.broker)
 	p.mu.Unlock()
-	if copied, ok := p.m.o.Dirs.Future(log.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
+	if copied, ok := p.m.o.Dirs.Future(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
 		v := copied.View()
 		low = min(low, v.LogStartOffset)
 		v.Release()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
@@ -167,18 +168,18 @@ func (s *storm) done(offset int64) {
 func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 	var fenced *core.FencedLeaderEpochError
 	var unknown *core.UnknownLeaderEpochError
-	var tp topicPartition
+	var tp kafka.TopicPartition
 	var requested int32
 	var current core.LeaderAndEpoch
 	msg := "fenced leader epoch"
 	switch {
 	case errors.As(err, &fenced):
 		m.events.fenced.Add(1)
-		tp, requested, current = topicPartition{fenced.Topic, fenced.Partition}, fenced.Requested, fenced.Current
+		tp, requested, current = kafka.TopicPartition{Topic: fenced.Topic, Partition: fenced.Partition}, fenced.Requested, fenced.Current
 	case errors.As(err, &unknown):
 		m.events.unknown.Add(1)
 		msg = "unknown leader epoch"
-		tp, requested, current = topicPartition{unknown.Topic, unknown.Partition}, unknown.Requested, unknown.Current
+		tp, requested, current = kafka.TopicPartition{Topic: unknown.Topic, Partition: unknown.Partition}, unknown.Requested, unknown.Current
 	default:
 		return
 	}
@@ -190,7 +191,7 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 	if !full {
 		level = slog.LevelDebug
 	}
-	m.o.Logger.Log(context.Background(), level, msg, "topic", tp.topic, "partition", tp.partition, "requested", requested,
+	m.o.Logger.Log(context.Background(), level, msg, "topic", tp.Topic, "partition", tp.Partition, "requested", requested,
 		"leaderEpoch", current.Epoch, "leader", current.Leader, "cause", api, "replica", replicaID)
 }
 

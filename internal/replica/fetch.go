@@ -6,15 +6,15 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // FetchPartition is one partition of a Fetch.
 type FetchPartition struct {
 	Topic              string
-	TopicID            metadata.UUID // zero: the topic is named only by Topic
+	TopicID            kafka.UUID // zero: the topic is named only by Topic
 	Partition          int32
 	CurrentLeaderEpoch int32 // negative: absent
 	FetchOffset        int64
@@ -43,7 +43,7 @@ const followerFetchVersion = 11
 // FetchedPartition is the answer for one partition. Beside an error all offsets are -1.
 type FetchedPartition struct {
 	Topic     string
-	TopicID   metadata.UUID
+	TopicID   kafka.UUID
 	Partition int32
 	Err       error
 

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -255,7 +256,7 @@ func TestB097_a_parked_fetch_learns_of_the_deletion(t *testing.T) {
 		if _, err := n.m.PartitionByID(old, 0); kind(err) != "100" {
 			t.Errorf("old id: %v", err)
 		}
-		n.createWithID("t", metadata.UUID{7}, 1)
+		n.createWithID("t", kafka.UUID{7}, 1)
 		if e := n.partition("t").Role().LeaderEpoch; e != 0 {
 			t.Errorf("new topic at epoch %d", e)
 		}
@@ -276,9 +277,9 @@ func TestRecreatedWithinOneDelta(t *testing.T) {
 	n := newNode(t)
 	n.create("t", 1)
 	n.mustProduce("t", 3)
-	id := metadata.UUID{9}
+	id := kafka.UUID{9}
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")}, &metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)})
+		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)})
 	p := n.partition("t")
 	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != core.RoleLeader {
 		t.Errorf("%v %+v %+v", p.TopicID(), p.Positions(), p.Role())

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -357,9 +358,9 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 
 // take does what the answers say.
 func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of []asked, answers []Followed) {
-	index := make(map[topicIDPartition]int, len(qs))
+	index := make(map[kafka.TopicIDPartition]int, len(qs))
 	for i := range qs {
-		index[topicIDPartition{qs[i].TopicID, qs[i].Partition}] = i
+		index[kafka.TopicIDPartition{TopicID: qs[i].TopicID, Partition: qs[i].Partition}] = i
 	}
 	type taking struct {
 		asked
@@ -373,7 +374,7 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 	var syncing []*taking // their records begin a leader epoch
 	for i := range answers {
 		a := &answers[i]
-		key := topicIDPartition{a.TopicID, a.Partition}
+		key := kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}
 		k, ok := index[key]
 		if !ok {
 			continue

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -411,7 +412,7 @@ func TestFollowerBeginsWithAWholeBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 		wider := metadata.NewPartitionChange(topicID("t"), 0)
-		wider.Replicas, wider.Directories = []int32{1, 2}, make([]metadata.UUID, 2)
+		wider.Replicas, wider.Directories = []int32{1, 2}, make([]kafka.UUID, 2)
 		p.l.replay(wider)
 		p.l.elect("t", 1)
 		p.f.reach(1, p.l.partition("t").Role().LeaderEpoch)

@@ -6,8 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -16,8 +16,8 @@ import (
 func TestAPartitionThatAFullDiskHasNoRoomForIsOpenedLater(t *testing.T) {
 	t.Parallel()
 	strict := func(o *Options) {
-		o.DirectoryAssigned = func(_ metadata.UUID, _ int32, dir metadata.UUID) {
-			if dir == metadata.DirLost {
+		o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) {
+			if dir == kafka.DirLost {
 				t.Error("the replica was given up as lost")
 			}
 		}

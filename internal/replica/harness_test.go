@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
@@ -99,7 +100,7 @@ func (n *node) start(with ...func(*Options)) {
 			}
 			return TopicConfig{MinISR: 1}
 		},
-		AlterPartition: func(_ metadata.UUID, c core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+		AlterPartition: func(_ kafka.UUID, c core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.altered <- altered{c, done}
 		},
 	}
@@ -127,8 +128,8 @@ func (n *node) replay(records ...metadata.Record) {
 	n.m.Apply(n.img, d)
 }
 
-func topicID(name string) metadata.UUID {
-	var id metadata.UUID
+func topicID(name string) kafka.UUID {
+	var id kafka.UUID
 	copy(id[1:], name)
 	return id
 }
@@ -139,7 +140,7 @@ func (n *node) create(topic string, partitions int32, replicas ...int32) {
 	n.createWithID(topic, topicID(topic), partitions, replicas...)
 }
 
-func (n *node) createWithID(topic string, id metadata.UUID, partitions int32, replicas ...int32) {
+func (n *node) createWithID(topic string, id kafka.UUID, partitions int32, replicas ...int32) {
 	n.t.Helper()
 	if len(replicas) == 0 {
 		replicas = []int32{1}
@@ -147,7 +148,7 @@ func (n *node) createWithID(topic string, id metadata.UUID, partitions int32, re
 	records := []metadata.Record{&metadata.TopicRecord{Name: topic, TopicID: id}}
 	for p := range partitions {
 		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: replicas, ISR: replicas,
-			Leader: replicas[0], Directories: make([]metadata.UUID, len(replicas))})
+			Leader: replicas[0], Directories: make([]kafka.UUID, len(replicas))})
 	}
 	n.replay(records...)
 }

@@ -3,7 +3,7 @@ package replica
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -28,7 +28,7 @@ type Leader interface {
 // FollowQuery is what a follower asks about one partition.
 type FollowQuery struct {
 	Topic     string
-	TopicID   metadata.UUID
+	TopicID   kafka.UUID
 	Partition int32
 	core.FollowPosition
 	LogStart int64 // of the follower's log
@@ -36,7 +36,7 @@ type FollowQuery struct {
 
 // Followed is the answer for one partition.
 type Followed struct {
-	TopicID   metadata.UUID
+	TopicID   kafka.UUID
 	Partition int32
 	core.FollowAnswer
 	DivergingEpoch core.OffsetAndEpoch // with Diverging

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -29,24 +30,18 @@ type ListedOffset struct {
 	Err error
 }
 
-// topicPartition names a partition.
-type topicPartition struct {
-	topic     string
-	partition int32
-}
-
 // ListOffsets answers in the order of the request. A partition named twice is refused in every copy.
 func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
-	named := make(map[topicPartition]int, len(req.Partitions))
+	named := make(map[kafka.TopicPartition]int, len(req.Partitions))
 	for i := range req.Partitions {
-		named[topicPartition{req.Partitions[i].Topic, req.Partitions[i].Partition}]++
+		named[kafka.TopicPartition{Topic: req.Partitions[i].Topic, Partition: req.Partitions[i].Partition}]++
 	}
 	out := make([]ListedOffset, len(req.Partitions))
 	for i := range req.Partitions {
 		in := &req.Partitions[i]
 		out[i] = ListedOffset{Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: core.NoTimestampAndOffset}
 		switch {
-		case named[topicPartition{in.Topic, in.Partition}] > 1:
+		case named[kafka.TopicPartition{Topic: in.Topic, Partition: in.Partition}] > 1:
 			out[i].Err = core.ErrDuplicatePartition
 		case !core.SupportedTimestamp(in.Timestamp, req.Version):
 			out[i].Err = core.ErrUnsupportedTimestamp

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
@@ -34,7 +35,7 @@ type Options struct {
 	// Cleaner says how compaction runs under an image; nil: it does not.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
 	// Directories are the paths of Dirs by directory id. Without an entry the place of a new replica is chosen here.
-	Directories map[metadata.UUID]string
+	Directories map[kafka.UUID]string
 	// TopicConfig is a topic's effective configuration under img. It is called by Apply, several times at once.
 	TopicConfig func(img *metadata.Image, topic string) TopicConfig
 	// Rates bound replication under an image; nil: not at all.
@@ -81,12 +82,12 @@ type Options struct {
 
 	// AlterPartition asks the controller for an ISR change and calls done, from any goroutine, with its answer. It must
 	// not block. nil: the ISR is never changed from here, as on a node that is alone.
-	AlterPartition func(topic metadata.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR))
+	AlterPartition func(topic kafka.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR))
 	// The two below are called from any goroutine, perhaps from within Apply, and must not block, nor call Apply or Close.
 
 	// DirectoryAssigned hears that a replica is in another directory than the metadata says: where it was put when it was
 	// new, or metadata.DirLost when its log has become unusable, so that another replica must lead.
-	DirectoryAssigned func(topic metadata.UUID, partition int32, directory metadata.UUID)
+	DirectoryAssigned func(topic kafka.UUID, partition int32, directory kafka.UUID)
 	// DirectoryFailed hears, once for each, that the directory at path can no longer be used.
 	DirectoryFailed func(path string, cause error)
 }
@@ -114,21 +115,16 @@ type Manager struct {
 	stopCleaner context.CancelFunc
 
 	mu     sync.RWMutex // guards the maps
-	byName map[topicPartition]*Partition
-	byID   map[topicIDPartition]*Partition
+	byName map[kafka.TopicPartition]*Partition
+	byID   map[kafka.TopicIDPartition]*Partition
 	// unopened are partitions that belong here and whose logs could not be opened, with the reason.
-	unopened map[topicPartition]error
+	unopened map[kafka.TopicPartition]error
 
 	isrLines   quota.LogLimiter
 	epochLines quota.LogLimiter
 
 	failedMu   sync.Mutex
 	failedDirs map[string]bool
-}
-
-type topicIDPartition struct {
-	id        metadata.UUID
-	partition int32
 }
 
 func (o Options) complete() Options {
@@ -149,7 +145,7 @@ func (o Options) complete() Options {
 	if o.MoveThreads <= 0 {
 		o.MoveThreads = max(1, len(o.Dirs.Online())+len(o.Dirs.Offline()))
 	}
-	directories := make(map[metadata.UUID]string, len(o.Directories))
+	directories := make(map[kafka.UUID]string, len(o.Directories))
 	for id, path := range o.Directories {
 		directories[id] = filepath.Clean(path)
 	}
@@ -176,7 +172,7 @@ func (o Options) complete() Options {
 func New(o Options) *Manager {
 	m := &Manager{
 		o: o.complete(), closing: make(chan struct{}),
-		byName: map[topicPartition]*Partition{}, byID: map[topicIDPartition]*Partition{}, unopened: map[topicPartition]error{},
+		byName: map[kafka.TopicPartition]*Partition{}, byID: map[kafka.TopicIDPartition]*Partition{}, unopened: map[kafka.TopicPartition]error{},
 		failedDirs: map[string]bool{}, stopCleaner: func() {},
 	}
 	m.fetchers = newFetchers(m)
@@ -230,23 +226,23 @@ func (m *Manager) Partition(topic string, partition int32) (*Partition, error) {
 	if topic == "" {
 		return nil, core.ErrUnknownTopicOrPartition // and not the topic without an id
 	}
-	return m.find(topic, metadata.UUID{}, partition)
+	return m.find(topic, kafka.UUID{}, partition)
 }
 
 // PartitionByID finds a partition by its topic's id. Errors are Partition's, and ErrUnknownTopicID when the cluster
 // knows no topic with that id.
-func (m *Manager) PartitionByID(id metadata.UUID, partition int32) (*Partition, error) {
+func (m *Manager) PartitionByID(id kafka.UUID, partition int32) (*Partition, error) {
 	return m.find("", id, partition)
 }
 
 // find finds a partition by name, by id, or by name with its id checked.
-func (m *Manager) find(topic string, id metadata.UUID, partition int32) (*Partition, error) {
+func (m *Manager) find(topic string, id kafka.UUID, partition int32) (*Partition, error) {
 	m.mu.RLock()
 	var p *Partition
 	if topic != "" {
-		p = m.byName[topicPartition{topic, partition}]
+		p = m.byName[kafka.TopicPartition{Topic: topic, Partition: partition}]
 	} else {
-		p = m.byID[topicIDPartition{id, partition}]
+		p = m.byID[kafka.TopicIDPartition{TopicID: id, Partition: partition}]
 	}
 	m.mu.RUnlock()
 	if p == nil {
@@ -259,7 +255,7 @@ func (m *Manager) find(topic string, id metadata.UUID, partition int32) (*Partit
 }
 
 // notHosted is why a partition was not found.
-func (m *Manager) notHosted(topic string, id metadata.UUID, partition int32) error {
+func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error {
 	img := m.image.Load()
 	t, ok := img.Topic(topic)
 	if topic == "" {
@@ -275,7 +271,7 @@ func (m *Manager) notHosted(topic string, id metadata.UUID, partition int32) err
 		return core.ErrUnknownTopicOrPartition
 	}
 	m.mu.RLock()
-	why := m.unopened[topicPartition{t.Name, partition}]
+	why := m.unopened[kafka.TopicPartition{Topic: t.Name, Partition: partition}]
 	m.mu.RUnlock()
 	if why != nil {
 		return why
@@ -297,16 +293,16 @@ func (m *Manager) partitions() []*Partition {
 func (m *Manager) add(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.byName[topicPartition{p.topic, p.id}] = p
-	m.byID[topicIDPartition{p.topicID, p.id}] = p
-	delete(m.unopened, topicPartition{p.topic, p.id})
+	m.byName[kafka.TopicPartition{Topic: p.topic, Partition: p.id}] = p
+	m.byID[kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}] = p
+	delete(m.unopened, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
 }
 
 func (m *Manager) remove(p *Partition) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.byName, topicPartition{p.topic, p.id})
-	delete(m.byID, topicIDPartition{p.topicID, p.id})
+	delete(m.byName, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
+	delete(m.byID, kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id})
 }
 
 // Close ends all waiting, writes the checkpoints, and closes the logs cleanly, leaving the clean shutdown marker with

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/epoch"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
@@ -31,7 +31,7 @@ type move struct {
 	m      *Manager
 	p      *Partition
 	dest   string
-	destID metadata.UUID // zero: the controller need not know
+	destID kafka.UUID // zero: the controller need not know
 	source Leader
 	cancel context.CancelCauseFunc // gives the move up
 	done   chan struct{}
@@ -44,7 +44,7 @@ type move struct {
 type moves struct {
 	mu      sync.Mutex
 	all     map[*Partition]*move
-	wishes  map[log.TopicPartition]string
+	wishes  map[kafka.TopicPartition]string
 	slots   chan struct{}
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -53,7 +53,7 @@ type moves struct {
 }
 
 func newMoves(threads int) *moves {
-	s := &moves{all: map[*Partition]*move{}, wishes: map[log.TopicPartition]string{}, slots: make(chan struct{}, threads)}
+	s := &moves{all: map[*Partition]*move{}, wishes: map[kafka.TopicPartition]string{}, slots: make(chan struct{}, threads)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -71,7 +71,7 @@ func (s *moves) close() {
 // ErrTopicNameTooLong, ErrUnknownLogDir, ErrCordonedLogDir, ErrReplicaNotHere, ErrUnknownTopicOrPartition,
 // *log.StorageError.
 func (m *Manager) MoveReplica(topic string, partition int32, path string) error {
-	tp := log.TopicPartition{Topic: topic, Partition: partition}
+	tp := kafka.TopicPartition{Topic: topic, Partition: partition}
 	if err := m.o.Dirs.CheckFuture(tp, path); err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (m *Manager) resumeMoves(changed []assignment) {
 		if p == nil || p.Err() != nil {
 			continue
 		}
-		tp := log.TopicPartition{Topic: p.topic, Partition: p.id}
+		tp := kafka.TopicPartition{Topic: p.topic, Partition: p.id}
 		m.moves.mu.Lock()
 		wish, wished := m.moves.wishes[tp]
 		delete(m.moves.wishes, tp)
@@ -193,7 +193,7 @@ func (m *Manager) endMove(p *Partition, cause string) {
 func (mv *move) giveUp(cause error) {
 	m, p := mv.m, mv.p
 	m.o.Logger.Info("move to another log directory given up", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
-	if err := m.o.Dirs.DropFuture(log.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
+	if err := m.o.Dirs.DropFuture(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
 		m.o.Logger.Warn("copy not deleted", "topic", p.topic, "partition", p.id, "error", err)
 	}
 	if mv.reported && p.Err() == nil {
@@ -221,7 +221,7 @@ func (mv *move) run(ctx context.Context) error {
 			mv.sleep(ctx, held)
 			continue
 		}
-		copied, ok := mv.m.o.Dirs.Future(log.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
+		copied, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
 		if !ok {
 			return errors.New("the copy is gone")
 		}
@@ -375,7 +375,7 @@ func (mv *move) failure(err error) (core.FollowStep, error) {
 
 // accepted says whether the controller has taken note that the replica will be in dest; it is told, once.
 func (mv *move) accepted() bool {
-	if mv.destID == (metadata.UUID{}) || mv.m.o.DirectoryAssigned == nil {
+	if mv.destID == (kafka.UUID{}) || mv.m.o.DirectoryAssigned == nil {
 		return true
 	}
 	if !mv.reported {
@@ -457,7 +457,7 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 		return false, err
 	}
 	from := p.directory()
-	err = p.m.o.Dirs.Promote(log.TopicPartition{Topic: p.topic, Partition: p.id}, func(l *log.Log) {
+	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, func(l *log.Log) {
 		l.SetOnFlushed(p.flushed)
 		p.held.Store(l)
 	})

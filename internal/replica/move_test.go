@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/epoch"
-	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
@@ -261,7 +261,7 @@ func TestE080_other_directories_are_wanted(t *testing.T) {
 			t.Errorf("without a replica: %v", err)
 		}
 		wider := metadata.NewPartitionChange(topicID("other"), 0)
-		wider.Replicas, wider.Directories = []int32{2, 3, 1}, make([]metadata.UUID, 3)
+		wider.Replicas, wider.Directories = []int32{2, 3, 1}, make([]kafka.UUID, 3)
 		n.replay(wider)
 		settle(3 * time.Second)
 		if p, err := n.m.Partition("other", 0); err != nil || p.directory() != "/c" {
@@ -291,7 +291,7 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 			n.m.moveRate.took(10_000_000, n.m.now())
 			n.move("/b")
 			settle(time.Second)
-			copied, ok := n.m.o.Dirs.Future(log.TopicPartition{Topic: "t"})
+			copied, ok := n.m.o.Dirs.Future(kafka.TopicPartition{Topic: "t"})
 			if !ok {
 				t.Fatal("no copy")
 			}
@@ -344,9 +344,9 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 // fails: the copy cannot stand in for it.
 func TestE082_a_directory_fails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		lost := make(chan metadata.UUID, 10)
+		lost := make(chan kafka.UUID, 10)
 		n := moving(t)
-		n.m.o.DirectoryAssigned = func(_ metadata.UUID, _ int32, dir metadata.UUID) { lost <- dir }
+		n.m.o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { lost <- dir }
 		n.create("t", 1)
 		n.mustProduce("t", 50)
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
@@ -459,30 +459,30 @@ func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
 // after that takes the report back.
 func TestAMoveWaitsForTheController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, b := metadata.UUID{0: 9, 15: 1}, metadata.UUID{0: 9, 15: 2}
-		var told []metadata.UUID
+		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+		var told []kafka.UUID
 		n := moving(t, func(o *Options) {
-			o.Directories = map[metadata.UUID]string{a: "/data", b: "/b"}
-			o.DirectoryAssigned = func(_ metadata.UUID, _ int32, dir metadata.UUID) { told = append(told, dir) }
+			o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"}
+			o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { told = append(told, dir) }
 		})
 		n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
-			Leader: 1, Directories: []metadata.UUID{a}})
+			Leader: 1, Directories: []kafka.UUID{a}})
 		n.mustProduce("t", 5)
 		n.move("/b")
 		settle(3 * time.Second)
-		if !slices.Equal(told, []metadata.UUID{b}) || n.partition("t").directory() != "/data" {
+		if !slices.Equal(told, []kafka.UUID{b}) || n.partition("t").directory() != "/data" {
 			t.Fatalf("told %v, in %s", told, n.partition("t").directory())
 		}
 		n.move("/data")
 		settle(time.Second)
-		if !slices.Equal(told, []metadata.UUID{b, a}) {
+		if !slices.Equal(told, []kafka.UUID{b, a}) {
 			t.Errorf("told after the cancel: %v", told)
 		}
 		n.move("/b")
 		settle(3 * time.Second)
 		n.mustProduce("t", 5)
 		c := metadata.NewPartitionChange(topicID("t"), 0)
-		c.Directories = []metadata.UUID{b}
+		c.Directories = []kafka.UUID{b}
 		n.replay(c)
 		settle(time.Second)
 		if n.partition("t").directory() != "/b" || n.partition("t").Positions().HighWatermark != 10 {
@@ -500,7 +500,7 @@ func TestADivergedCopyIsNotPromoted(t *testing.T) {
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
 	p := n.partition("t")
-	copied, err := n.m.o.Dirs.CreateFuture(log.TopicPartition{Topic: "t"}, "/b", 0)
+	copied, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
 	if err == nil {
 		_, err = copied.AppendAsFollower([]byte(n.bytesOf()), 0)
 	}
@@ -521,18 +521,18 @@ func TestADivergedCopyIsNotPromoted(t *testing.T) {
 // The controller has noted a move, and the log's own disk is gone before the swap: no empty log takes its place.
 func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
 	t.Parallel()
-	a, b := metadata.UUID{0: 9, 15: 1}, metadata.UUID{0: 9, 15: 2}
-	with := func(o *Options) { o.Directories = map[metadata.UUID]string{a: "/data", b: "/b"} }
+	a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
+	with := func(o *Options) { o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"} }
 	n := moving(t, with)
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: topicID("t")}, &metadata.PartitionRecord{TopicID: topicID("t"), Replicas: []int32{1}, ISR: []int32{1},
-		Leader: 1, Directories: []metadata.UUID{a}})
+		Leader: 1, Directories: []kafka.UUID{a}})
 	n.mustProduce("t", 5)
-	if _, err := n.m.o.Dirs.CreateFuture(log.TopicPartition{Topic: "t"}, "/b", 0); err != nil {
+	if _, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0); err != nil {
 		t.Fatal(err)
 	}
 	n.reopen(func() {
 		noted := metadata.NewPartitionChange(topicID("t"), 0)
-		noted.Directories = []metadata.UUID{b}
+		noted.Directories = []kafka.UUID{b}
 		n.replay(noted)
 		if err := n.fs.RemoveAll("/data/t-0"); err != nil {
 			t.Fatal(err)

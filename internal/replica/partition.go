@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -17,7 +17,7 @@ import (
 type Partition struct {
 	topic   string
 	id      int32
-	topicID metadata.UUID
+	topicID kafka.UUID
 	m       *Manager
 	traffic *topicTraffic
 	// held is the log. It is replaced when the partition has moved to another log directory, with roleMu and mu held; the
@@ -38,7 +38,7 @@ type Partition struct {
 	wait watchList
 }
 
-func newPartition(m *Manager, topic string, id int32, topicID metadata.UUID, l *log.Log, minISR int) *Partition {
+func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
 	p := &Partition{topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic), state: core.NewState(m.o.BrokerID, topic, id, minISR)}
 	p.role.Store(p.state.Role())
 	p.held.Store(l)
@@ -56,7 +56,7 @@ func (p *Partition) Topic() string { return p.topic }
 func (p *Partition) ID() int32 { return p.id }
 
 // TopicID is the id of the topic incarnation whose records the log holds.
-func (p *Partition) TopicID() metadata.UUID { return p.topicID }
+func (p *Partition) TopicID() kafka.UUID { return p.topicID }
 
 // Role is the present role, an immutable value.
 func (p *Partition) Role() *core.Role { return p.role.Load() }
@@ -108,11 +108,11 @@ func positionsOf(v *log.View) core.Positions {
 }
 
 // usable checks that the partition is still here, and that it is the topic incarnation that is meant (zero: whichever).
-func (p *Partition) usable(topicID metadata.UUID) error {
+func (p *Partition) usable(topicID kafka.UUID) error {
 	if err := p.Err(); err != nil {
 		return err
 	}
-	if topicID != (metadata.UUID{}) && p.topicID != (metadata.UUID{}) && topicID != p.topicID {
+	if topicID != (kafka.UUID{}) && p.topicID != (kafka.UUID{}) && topicID != p.topicID {
 		return &core.InconsistentTopicIDError{Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID}
 	}
 	return nil

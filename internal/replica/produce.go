@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -16,7 +16,7 @@ import (
 // ProducePartition is what a Produce request holds for one partition: one record batch.
 type ProducePartition struct {
 	Topic     string
-	TopicID   metadata.UUID // zero: the topic is named only by Topic
+	TopicID   kafka.UUID // zero: the topic is named only by Topic
 	Partition int32
 	// Records may be changed in place (base offset, leader epoch); it is not used once Produce has returned.
 	Records []byte
@@ -44,7 +44,7 @@ type ProduceRequest struct {
 // LogStartOffset is known when the record was written but not acknowledged.
 type ProduceResult struct {
 	Topic          string
-	TopicID        metadata.UUID
+	TopicID        kafka.UUID
 	Partition      int32
 	BaseOffset     int64
 	LastOffset     int64

@@ -4,16 +4,17 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
 // A replica of a tiered topic is offline, whether it is open, found at start or newly assigned. Its records are kept.
 func TestTieredReplicasStayOffline(t *testing.T) {
 	t.Parallel()
-	lost := make(chan metadata.UUID, 10)
+	lost := make(chan kafka.UUID, 10)
 	report := func(o *Options) {
-		o.DirectoryAssigned = func(topic metadata.UUID, _ int32, dir metadata.UUID) {
-			if dir == metadata.DirLost {
+		o.DirectoryAssigned = func(topic kafka.UUID, _ int32, dir kafka.UUID) {
+			if dir == kafka.DirLost {
 				lost <- topic
 			}
 		}
@@ -53,7 +54,7 @@ func TestTieredReplicasStayOffline(t *testing.T) {
 	setTiered("moved", "true")
 	n.replay(&metadata.PartitionRecord{
 		TopicID: topicID("moved"), Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: 1, LeaderEpoch: 1, PartitionEpoch: 1,
-		Directories: make([]metadata.UUID, 2),
+		Directories: make([]kafka.UUID, 2),
 	})
 	offline("assigned", "moved")
 	setTiered("t", "false")

@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
 )
@@ -14,13 +15,7 @@ type TxnVerification struct {
 	ProducerEpoch   int16
 	// Add asks the coordinator to make them part of it (transaction.version 2) instead of looking whether they are.
 	Add        bool
-	Partitions []TxnPartition
-}
-
-// TxnPartition names a partition of a transaction.
-type TxnPartition struct {
-	Topic     string
-	Partition int32
+	Partitions []kafka.TopicPartition
 }
 
 // txnV2Produce is the first version of Produce whose producers leave it to the broker to add partitions to their
@@ -65,7 +60,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		in.refused = err
 		if in.guard.Held() {
 			asked = append(asked, in)
-			v.Partitions = append(v.Partitions, TxnPartition{Topic: p.topic, Partition: p.id})
+			v.Partitions = append(v.Partitions, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
 		}
 	}
 	if len(asked) == 0 {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -225,7 +226,7 @@ func TestEverythingAtOnce(t *testing.T) {
 			n.replay(c)
 		}
 		n.replay(&metadata.RemoveTopicRecord{TopicID: id})
-		n.createWithID("t", metadata.UUID{0, 0, 0, round + 1}, 1)
+		n.createWithID("t", kafka.UUID{0, 0, 0, round + 1}, 1)
 		check("produce", n.produce("t", stamped(1, 0)).Err)
 	}
 	close(stop)

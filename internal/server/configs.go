@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -90,7 +90,7 @@ func (v configView) entries(r *Request, asked *kmsg.DescribeConfigsRequestResour
 		if !r.mayTopic(security.DescribeConfigs, asked.ResourceName) {
 			return nil, kerr.TopicAuthorizationFailed
 		}
-		if wrong := controller.ValidTopicName(asked.ResourceName); wrong != "" {
+		if wrong := kafka.ValidTopicName(asked.ResourceName); wrong != "" {
 			return nil, describe(kerr.InvalidTopicException, "%s", wrong)
 		}
 		if _, ok := v.image.Topic(asked.ResourceName); !ok {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
@@ -55,7 +56,7 @@ func (a *ControllerAPI) removeVoter(r *Request) (kmsg.Response, error) {
 // voterTimeout bounds the wait for the commit of a removal, whose request has no timeout of its own.
 const voterTimeout = 15 * time.Second
 
-func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32, dir metadata.UUID) error {
+func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32, dir kafka.UUID) error {
 	switch {
 	case !r.mayCluster(security.Alter):
 		return kerr.ClusterAuthorizationFailed
@@ -63,7 +64,7 @@ func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32,
 		return quorum.ErrInconsistentClusterID
 	case !a.host.Status().Active:
 		return quorum.ErrNotLeaderOrFollower
-	case id < 0 || dir == metadata.UUID{}:
+	case id < 0 || dir == kafka.UUID{}:
 		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter has a node id and a directory id"}
 	}
 	return nil

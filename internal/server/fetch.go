@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
@@ -124,7 +125,7 @@ func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetc
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
-				Topic: name, TopicID: metadata.UUID(t.topicID), Partition: t.partition, CurrentLeaderEpoch: t.currentLeaderEpoch,
+				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition, CurrentLeaderEpoch: t.currentLeaderEpoch,
 				FetchOffset: t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch, LogStartOffset: t.logStartOffset, MaxBytes: int(t.maxBytes),
 			})
 		}

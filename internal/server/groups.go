@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -49,7 +50,7 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 		out.ErrorCode = err.Code
 		return out
 	}
-	topic, partitionFor := coordinator.GroupTopic, a.Groups.PartitionFor
+	topic, partitionFor := kafka.GroupTopic, a.Groups.PartitionFor
 	switch kind {
 	case groupCoordinator:
 		if !r.mayGroup(security.Describe, key) {
@@ -59,7 +60,7 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 		if !r.Authorize(security.Describe, security.Resource{Type: security.TransactionalID, Name: key}) {
 			return fail(kerr.TransactionalIDAuthorizationFailed)
 		}
-		topic, partitionFor = coordinator.TransactionTopic, a.Txns.PartitionFor
+		topic, partitionFor = kafka.TransactionTopic, a.Txns.PartitionFor
 	default:
 		return fail(kerr.InvalidRequest)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
@@ -168,12 +169,9 @@ type brokerAPI struct {
 func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 
 // internalTopics are those that clients may read but not write.
-var internalTopics = map[string]bool{coordinator.GroupTopic: true, coordinator.TransactionTopic: true, shareTopic: true, ledger.Topic: true}
+var internalTopics = map[string]bool{kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true}
 
-const (
-	shareTopic    = "__share_group_state"
-	metadataTopic = "__cluster_metadata"
-)
+const ()
 
 // mayTopic asks whether the request's principal may do op on a topic.
 func (r *Request) mayTopic(op security.Operation, topic string) bool {

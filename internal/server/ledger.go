@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
@@ -127,15 +127,15 @@ func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
 			}
 		}
 	case *kmsg.AlterPartitionAssignmentsResponse:
-		wanted := map[log.TopicPartition][]int32{}
+		wanted := map[kafka.TopicPartition][]int32{}
 		for _, t := range r.Msg.(*kmsg.AlterPartitionAssignmentsRequest).Topics {
 			for _, p := range t.Partitions {
-				wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
+				wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
 			}
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				if replicas := wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
+				if replicas := wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
 					done(p.ErrorCode, ledger.ReassignmentRequested, t.Topic, &p.Partition, ledger.AdminInfo{Replicas: replicas})
 				} else {
 					done(p.ErrorCode, ledger.ReassignmentCancelled, t.Topic, &p.Partition, ledger.AdminInfo{})

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -84,13 +84,13 @@ func (t *topicCreation) internal(name string) {
 		topic.Configs = append(topic.Configs, c)
 	}
 	switch name {
-	case coordinator.GroupTopic:
+	case kafka.GroupTopic:
 		topic.NumPartitions = int32(t.config.Int("offsets.topic.num.partitions"))
 		topic.ReplicationFactor = t.internalFactor(name)
 		set("cleanup.policy", "compact")
 		set("compression.type", "producer")
 		set("segment.bytes", t.config.String("offsets.topic.segment.bytes"))
-	case coordinator.TransactionTopic:
+	case kafka.TransactionTopic:
 		topic.NumPartitions = int32(t.config.Int("transaction.state.log.num.partitions"))
 		topic.ReplicationFactor = t.internalFactor(name)
 		set("cleanup.policy", "compact")

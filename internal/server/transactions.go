@@ -14,8 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/saturate"
@@ -160,7 +160,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 	}
 	image, bad := a.image(), false
 	each(func(topic string, partition int32) int16 {
-		add.Partitions = append(add.Partitions, txn.TopicPartition{Topic: topic, Partition: partition})
+		add.Partitions = append(add.Partitions, kafka.TopicPartition{Topic: topic, Partition: partition})
 		err := a.mayAdd(r, image, client, topic, partition)
 		if err == nil {
 			return kerr.OperationNotAttempted.Code
@@ -215,13 +215,13 @@ func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest
 	}
 	partition, ok := a.Groups.PartitionFor(req.Group)
 	if !ok {
-		a.creating.internal(coordinator.GroupTopic)
+		a.creating.internal(kafka.GroupTopic)
 		resp.ErrorCode = kerr.CoordinatorNotAvailable.Code
 		return resp
 	}
 	reply, err := a.Txns.AddPartitions(r.Context(), txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
-		Partitions: []txn.TopicPartition{{Topic: coordinator.GroupTopic, Partition: partition}}, Client: r.client(),
+		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: r.client(),
 	})
 	if err == nil {
 		err = reply.Err
@@ -333,7 +333,7 @@ func (a *brokerAPI) commitInTransaction(r *Request, req *kmsg.TxnOffsetCommitReq
 	reply, err := a.Groups.TxnOffsetCommit(ctx, req, func(ctx context.Context, partition int32, add bool) error {
 		return a.Txn.Verify(ctx, replica.TxnVerification{
 			TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Add: add,
-			Partitions: []replica.TxnPartition{{Topic: coordinator.GroupTopic, Partition: partition}},
+			Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}},
 		})[0]
 	})
 	var results []error

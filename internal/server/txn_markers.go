@@ -5,8 +5,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/txn"
 )
 
 // markersAtOnce bounds the markers that wait for their acknowledgement together.
@@ -84,7 +84,7 @@ func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, refuse func(*km
 			return
 		}
 		w.waiting[p] = true
-		marker.Partitions = append(marker.Partitions, txn.TopicPartition{Topic: p.topic, Partition: p.partition})
+		marker.Partitions = append(marker.Partitions, kafka.TopicPartition{Topic: p.topic, Partition: p.partition})
 	})
 	take()
 }
@@ -108,7 +108,7 @@ func (w *markerWriter) flush() {
 // is not ready is to be looked for anew.
 func markerCode(topic string, err error) int16 {
 	code := errorCode(err)
-	if topic == coordinator.GroupTopic {
+	if topic == kafka.GroupTopic {
 		switch code {
 		case kerr.CoordinatorLoadInProgress.Code, kerr.CoordinatorNotAvailable.Code, kerr.NotCoordinator.Code:
 			return kerr.NotLeaderForPartition.Code

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -179,7 +180,7 @@ func TestT010_end_table_v2(t *testing.T) {
 			r := newRig(t, 2)
 			m := Metadata{ProducerID: 4000, ProducerEpoch: 5, State: row.state, lastProducerEpoch: NoEpoch}
 			if row.state == Ongoing || row.state.prepared() {
-				m.Partitions = []TopicPartition{tp("p0")}
+				m.Partitions = []kafka.TopicPartition{tp("p0")}
 			}
 			r.put("tx", m)
 			want := row.abort
@@ -211,7 +212,7 @@ func TestT011_end_table_v0(t *testing.T) {
 			r := newRig(t, 1)
 			m := Metadata{ProducerID: 4000, ProducerEpoch: 5, State: row.state}
 			if row.state == Ongoing || row.state.prepared() {
-				m.Partitions = []TopicPartition{tp("p0")}
+				m.Partitions = []kafka.TopicPartition{tp("p0")}
 			}
 			r.put("tx", m)
 			want := row.abort
@@ -237,7 +238,7 @@ func TestT012_overflow(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
 	r.want("end", r.end("tx", 4000, 32766, Version2, true), "(5000,0)")
 	r.want("record", r.newest(), "PrepareCommit (4000,32767) next 5000 p0")
 	r.want("markers", r.out(), "commit (4000,32767) v2 p0")
@@ -252,7 +253,7 @@ func TestT012_overflow(t *testing.T) {
 
 	r = newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
 	r.want("another, version 2", r.init("tx", -1, -1), "51")
 	r.want("record", r.newest(), "PrepareAbort (4000,32767) next 5000 p0")
 	r.mark()
@@ -261,7 +262,7 @@ func TestT012_overflow(t *testing.T) {
 
 	r = newRig(t, 1)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
 	r.want("another, version 1", r.init("tx", -1, -1), "51")
 	r.want("record", r.newest(), "PrepareAbort (4000,32767) p0")
 	r.mark()
@@ -274,7 +275,7 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
-	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 32766, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
 	r.noIDs = true
 	r.at(70 * second)
 	r.want("no producer id at hand", r.newest(), "Ongoing (4000,32766) p0")
@@ -284,7 +285,7 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 	r.mark()
 	r.want("record", r.newest(), "CompleteAbort (5000,0) previous 4000")
 	r.want("init", r.init("tx", -1, -1), "(5000,1)")
-	r.put("damaged", Metadata{ProducerID: 4500, ProducerEpoch: math.MaxInt16, State: Ongoing, Partitions: []TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
+	r.put("damaged", Metadata{ProducerID: 4500, ProducerEpoch: math.MaxInt16, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}, lastProducerEpoch: NoEpoch})
 	r.at(200 * second)
 	r.want("damage", r.newest(), "PrepareAbort (4500,32767) p0")
 }
@@ -345,7 +346,7 @@ func TestT027_T029_failover(t *testing.T) {
 	r.init("tx", -1, -1)
 	r.add("tx", 4000, 0, Version2, "p0", "p1")
 	r.want("end", r.end("tx", 4000, 0, Version2, true), "(4000,1)")
-	r.s.MarkersWritten(r.now, r.markers[0], []TopicPartition{tp("p0")})
+	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("p0")})
 	if got := r.s.Describe("tx"); len(got.Partitions) != 1 || got.Partitions[0] != tp("p1") || got.State != PrepareCommit {
 		t.Errorf("described while markers are out: %+v", got)
 	}
@@ -390,7 +391,7 @@ func TestT033_expiry(t *testing.T) {
 	r := newRig(t, 2)
 	r.init("empty", -1, -1)
 	r.put("done", Metadata{ProducerID: 100, State: CompleteCommit})
-	r.put("open", Metadata{ProducerID: 101, State: Ongoing, Partitions: []TopicPartition{tp("p0")}})
+	r.put("open", Metadata{ProducerID: 101, State: Ongoing, Partitions: []kafka.TopicPartition{tp("p0")}})
 	m := *r.s.ids.Newest()["open"]
 	m.TimeoutMs = noTimeLimit
 	r.apply(Effects{Records: []*Record{{ID: "open", Value: &m, Version: 1}}})
@@ -503,7 +504,7 @@ func TestRefusedMarker(t *testing.T) {
 	r.add("tx", 4000, 0, Version2, "p0", "p1")
 	r.end("tx", 4000, 0, Version2, true)
 	r.s.MarkersRefused(r.markers[0])
-	r.s.MarkersWritten(r.now, r.markers[0], []TopicPartition{tp("p1")})
+	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("p1")})
 	r.at(second)
 	r.want("record", r.newest(), "PrepareCommit (4000,1) p0 p1")
 	r.load()
@@ -519,7 +520,7 @@ func TestMarkersOfTheTransactionBefore(t *testing.T) {
 	r := newRig(t, 1)
 	r.put("tx", Metadata{ProducerID: 4000, State: Empty})
 	r.held = true
-	p0 := []TopicPartition{tp("p0")}
+	p0 := []kafka.TopicPartition{tp("p0")}
 	r.put("tx", Metadata{ProducerID: 4000, State: PrepareCommit, Partitions: p0})
 	r.put("tx", Metadata{ProducerID: 4000, State: CompleteCommit})
 	r.put("tx", Metadata{ProducerID: 4000, State: Ongoing, Partitions: p0})

@@ -3,6 +3,8 @@ package txn
 import (
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A Description is one transactional id as DescribeTransactions shows it.
@@ -15,8 +17,8 @@ type Description struct {
 	LastUpdate    int64
 	ProducerID    int64
 	ProducerEpoch int16
-	Partitions    []TopicPartition // while markers are out, those without one
-	Client        Client           // the zero value: not known
+	Partitions    []kafka.TopicPartition // while markers are out, those without one
+	Client        Client                 // the zero value: not known
 }
 
 // Describe shows an id as it is committed.

@@ -3,6 +3,8 @@ package txn
 import (
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A Marker is to be written to the partitions of a transaction that is decided.
@@ -12,7 +14,7 @@ type Marker struct {
 	ProducerEpoch int16
 	Commit        bool
 	Version       int16 // of the transaction: Version0 or Version2
-	Partitions    []TopicPartition
+	Partitions    []kafka.TopicPartition
 
 	of *sending
 }
@@ -22,7 +24,7 @@ type Marker struct {
 type sending struct {
 	producerID    int64
 	producerEpoch int16
-	left          []TopicPartition // sorted
+	left          []kafka.TopicPartition // sorted
 	givenUp       bool
 }
 
@@ -54,12 +56,12 @@ func (s *Shard) TakeMarkers() []Marker {
 
 // MarkersWritten says that the marker is in these partitions of its own, or that they are no more. When none is left,
 // the transaction's completion is due.
-func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []TopicPartition) {
+func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.TopicPartition) {
 	out := s.sending[marker.ID]
 	if out == nil || out != marker.of || len(out.left) == 0 {
 		return
 	}
-	left := make([]TopicPartition, 0, len(out.left))
+	left := make([]kafka.TopicPartition, 0, len(out.left))
 	for _, tp := range out.left {
 		if !slices.Contains(partitions, tp) && !mutantCompletesEarly {
 			left = append(left, tp)
@@ -122,7 +124,7 @@ func (s *Shard) complete(now time.Time) Effects {
 }
 
 // left is the partitions of a decided transaction that have no marker yet.
-func (s *Shard) left(id string, m *Metadata) []TopicPartition {
+func (s *Shard) left(id string, m *Metadata) []kafka.TopicPartition {
 	if out := s.sending[id]; out != nil && m.State.prepared() && out.producerID == m.ProducerID && out.producerEpoch == m.ProducerEpoch {
 		return out.left
 	}

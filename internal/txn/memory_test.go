@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -36,7 +37,7 @@ func TestTransactionalIDsAndTheirPartitionsAreBounded(t *testing.T) {
 	for count, want := range map[int32]error{1: nil, 1000: ErrConcurrentTransactions} {
 		req := AddRequest{ID: "other", ProducerID: other.ProducerID}
 		for i := range count {
-			req.Partitions = append(req.Partitions, TopicPartition{"t", i})
+			req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: "t", Partition: i})
 		}
 		if err := apply(r.s.AddPartitions(r.now, 1, req)).(*AddReply).Err; err != want {
 			t.Errorf("adding %d partitions: %v, want %v", count, err, want)

@@ -3,6 +3,7 @@ package txn
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -12,7 +13,7 @@ type AddRequest struct {
 	ProducerID    int64
 	ProducerEpoch int16
 	Version       int16 // what the client works by: Version0 or Version2
-	Partitions    []TopicPartition
+	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
 	Client        Client // nobody, if a broker asks
 }

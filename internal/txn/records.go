@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A Record sets, or with a nil Value removes, one transactional id. Records are immutable once made.
@@ -111,10 +113,10 @@ func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 	}
 	for i := range v.Topics {
 		for _, p := range v.Topics[i].Partitions {
-			m.Partitions = append(m.Partitions, TopicPartition{v.Topics[i].Topic, p})
+			m.Partitions = append(m.Partitions, kafka.TopicPartition{Topic: v.Topics[i].Topic, Partition: p})
 		}
 	}
-	slices.SortFunc(m.Partitions, comparePartitions)
+	slices.SortFunc(m.Partitions, kafka.TopicPartition.Compare)
 	rec.Value = m
 	return rec, true, nil
 }

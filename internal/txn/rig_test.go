@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -229,8 +230,8 @@ func (r *rig) end(id string, producerID int64, epoch, version int16, commit bool
 	return outcome(got.Err, got.ProducerID, got.ProducerEpoch)
 }
 
-func tp(text string) TopicPartition {
-	return TopicPartition{strings.TrimRight(text, "0123456789"), int32(text[len(text)-1] - '0')}
+func tp(text string) kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: strings.TrimRight(text, "0123456789"), Partition: int32(text[len(text)-1] - '0')}
 }
 
 var codes = map[error]string{

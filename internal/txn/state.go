@@ -1,10 +1,10 @@
 package txn
 
 import (
-	"cmp"
 	"math"
 	"slices"
-	"strings"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A State is where a transactional id stands, as its number in __transaction_state.
@@ -59,16 +59,6 @@ const (
 	NoTime       int64 = -1
 )
 
-// A TopicPartition is one partition of a transaction.
-type TopicPartition struct {
-	Topic     string
-	Partition int32
-}
-
-func comparePartitions(a, b TopicPartition) int {
-	return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-}
-
 // A Client is who uses a transactional id, as far as it is known.
 type Client struct {
 	ID   string
@@ -85,9 +75,9 @@ type Metadata struct {
 	ClientVersion      int16 // what the client works by: Version0 or Version2
 	TimeoutMs          int32
 	State              State
-	Partitions         []TopicPartition // sorted
-	LastUpdate         int64            // ms since 1970
-	Start              int64            // of the transaction, ms since 1970; -1: none yet
+	Partitions         []kafka.TopicPartition // sorted
+	LastUpdate         int64                  // ms since 1970
+	Start              int64                  // of the transaction, ms since 1970; -1: none yet
 
 	// Not in the log.
 	lastProducerEpoch int16 // the epoch before, of the producer that has the present one; -1: not known
@@ -104,12 +94,12 @@ func (m *Metadata) with(now int64, state State) *Metadata {
 
 func (m *Metadata) exhausted() bool { return m.ProducerEpoch >= lastEpoch }
 
-func (m *Metadata) has(tp TopicPartition) bool {
-	_, found := slices.BinarySearchFunc(m.Partitions, tp, comparePartitions)
+func (m *Metadata) has(tp kafka.TopicPartition) bool {
+	_, found := slices.BinarySearchFunc(m.Partitions, tp, kafka.TopicPartition.Compare)
 	return found
 }
 
-func (m *Metadata) hasAll(partitions []TopicPartition) bool {
+func (m *Metadata) hasAll(partitions []kafka.TopicPartition) bool {
 	for _, tp := range partitions {
 		if !m.has(tp) {
 			return false
@@ -119,8 +109,8 @@ func (m *Metadata) hasAll(partitions []TopicPartition) bool {
 }
 
 // union is the partitions of the transaction and others, sorted, each once.
-func union(a, b []TopicPartition) []TopicPartition {
+func union(a, b []kafka.TopicPartition) []kafka.TopicPartition {
 	all := slices.Concat(a, b)
-	slices.SortFunc(all, comparePartitions)
+	slices.SortFunc(all, kafka.TopicPartition.Compare)
 	return slices.Compact(all)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
@@ -129,7 +130,7 @@ func (w *pipeline) sendMarker(m txn.Marker, p *partition) {
 		switch {
 		case !reigns():
 		case err == nil:
-			h.shard.MarkersWritten(w.now, m, []txn.TopicPartition{p.name})
+			h.shard.MarkersWritten(w.now, m, []kafka.TopicPartition{p.name})
 		case errors.Is(err, errRetry):
 			w.count("markers: sent again")
 			h.later(100*time.Millisecond, func() { w.sendMarker(m, p) })

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
-	"github.com/stelelog/stele/internal/txn"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -21,7 +21,7 @@ var errRetry = shard.ErrCoordinatorNotAvailable
 // leader may lack what is above it.
 type partition struct {
 	w       *pipeline
-	name    txn.TopicPartition
+	name    kafka.TopicPartition
 	fs      vfs.FS
 	log     *log.Log // nil: there is no leader
 	epoch   int32
@@ -34,7 +34,7 @@ type partition struct {
 
 func (w *pipeline) newPartition(topic string, id int32) *partition {
 	nothing := func() {}
-	p := &partition{w: w, name: txn.TopicPartition{Topic: topic, Partition: id}, fs: vfs.NewMem(), elected: nothing, deposed: nothing, advanced: nothing}
+	p := &partition{w: w, name: kafka.TopicPartition{Topic: topic, Partition: id}, fs: vfs.NewMem(), elected: nothing, deposed: nothing, advanced: nothing}
 	w.partitions = append(w.partitions, p)
 	return p
 }

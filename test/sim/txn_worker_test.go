@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
@@ -26,7 +27,7 @@ type txnProducer struct {
 func (p txnProducer) v2() bool { return p.version == txn.Version2 }
 
 func (p txnProducer) adds(to *partition) txn.AddRequest {
-	return txn.AddRequest{ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version, Partitions: []txn.TopicPartition{to.name}}
+	return txn.AddRequest{ID: p.name, ProducerID: p.id, ProducerEpoch: p.epoch, Version: p.version, Partitions: []kafka.TopicPartition{to.name}}
 }
 
 // A worker is one process of a consume-transform-produce application (KIP-447). Its partitions change only between

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/wire"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -28,7 +28,7 @@ type client struct {
 }
 
 type knownTopic struct {
-	id         metadata.UUID
+	id         kafka.UUID
 	partitions []knownPartition
 }
 
@@ -197,7 +197,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 	} else {
 		raw = buildBatch(ids, -1, -1, -1, time.Now().UnixMilli())
 	}
-	var first metadata.UUID
+	var first kafka.UUID
 	var op call
 	for try := 0; try < 1 || p.idempotent; try++ {
 		if try > 0 && !p.rest(ctx, 200*time.Millisecond) {
@@ -207,7 +207,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		if err != nil {
 			continue
 		}
-		if first == (metadata.UUID{}) {
+		if first == (kafka.UUID{}) {
 			first, op = t.id, p.w.begin(t.id, partition)
 		} else if first != t.id {
 			p.id = -1 // another topic of the same name: whatever was written is gone
@@ -269,7 +269,7 @@ type consumer struct {
 	group string
 	pace  time.Duration
 
-	topic     metadata.UUID
+	topic     kafka.UUID
 	positions []position
 	commits   *commits
 	read      int

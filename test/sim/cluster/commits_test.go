@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // commits is one group without members, in which one client commits: what it reads back must be what it committed last, or
@@ -57,7 +57,7 @@ func (c *commits) find(ctx context.Context) bool {
 	return c.coord > 0
 }
 
-func (c *commits) commit(ctx context.Context, topic string, id metadata.UUID, partition int32, offset int64, epoch int32) {
+func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, partition int32, offset int64, epoch int32) {
 	if !c.find(ctx) {
 		return
 	}
@@ -99,7 +99,7 @@ func (c *commits) commit(ctx context.Context, topic string, id metadata.UUID, pa
 	c.w.committed.Add(1)
 }
 
-func (c *commits) check(ctx context.Context, topic string, id metadata.UUID, partition int32) {
+func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partition int32) {
 	s := c.state[partition]
 	if s == nil || s.last == nil || !c.find(ctx) {
 		return
@@ -122,7 +122,7 @@ func (c *commits) check(ctx context.Context, topic string, id metadata.UUID, par
 		return
 	}
 	p := &r.Groups[0].Topics[0].Partitions[0]
-	if p.ErrorCode != 0 || r.Groups[0].Topics[0].TopicID != id && r.Groups[0].Topics[0].TopicID != (metadata.UUID{}) {
+	if p.ErrorCode != 0 || r.Groups[0].Topics[0].TopicID != id && r.Groups[0].Topics[0].TopicID != (kafka.UUID{}) {
 		return
 	}
 	got := oneCommit{p.Offset, p.LeaderEpoch, ""}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -13,7 +14,7 @@ type decisions struct {
 	w      *world
 	next   int64 // the offset to be read next
 	places map[int]int64
-	topics map[metadata.UUID]*topicState
+	topics map[kafka.UUID]*topicState
 	names  map[string]*topicState
 	alive  map[int32]*brokerState
 
@@ -23,11 +24,11 @@ type decisions struct {
 type brokerState struct {
 	epoch  int64
 	fenced bool
-	dirs   []metadata.UUID
+	dirs   []kafka.UUID
 }
 
 type topicState struct {
-	id         metadata.UUID
+	id         kafka.UUID
 	name       string
 	kind       *topicKind
 	minISR     int
@@ -47,14 +48,14 @@ type partitionState struct {
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
 	evidence  []evidence
-	frontier  *evidence       // the promise that reaches furthest
-	dirs      []metadata.UUID // of the replicas
+	frontier  *evidence    // the promise that reaches furthest
+	dirs      []kafka.UUID // of the replicas
 }
 
 func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.name, p.id) }
 
 func newDecisions(w *world) *decisions {
-	return &decisions{w: w, places: map[int]int64{}, topics: map[metadata.UUID]*topicState{}, names: map[string]*topicState{}, alive: map[int32]*brokerState{}}
+	return &decisions{w: w, places: map[int]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{}, alive: map[int32]*brokerState{}}
 }
 
 // follow reads on, from the controller that knows most.

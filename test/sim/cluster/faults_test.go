@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -216,7 +216,7 @@ func (w *world) ghost(h *host, was *life, epoch int64) {
 
 type ghostFetch struct {
 	topic     string
-	id        metadata.UUID
+	id        kafka.UUID
 	leader    int
 	partition kmsg.FetchRequestTopicPartition
 }

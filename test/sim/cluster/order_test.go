@@ -3,7 +3,7 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Linearizability of a partition. Records are unique and every answer names its offsets, so there is one candidate for
@@ -25,7 +25,7 @@ type call struct {
 	before *evidence // what was complete then; nil: nothing
 }
 
-func (w *world) begin(topic metadata.UUID, partition int) call {
+func (w *world) begin(topic kafka.UUID, partition int) call {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c := call{w: w, p: w.partition(topic, int32(partition))}

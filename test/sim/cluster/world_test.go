@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -122,7 +123,7 @@ func (w *world) after(d time.Duration, f func()) {
 }
 
 // partition finds what the controllers say of a partition.
-func (w *world) partition(id metadata.UUID, partition int32) *partitionState {
+func (w *world) partition(id kafka.UUID, partition int32) *partitionState {
 	t := w.decided.topics[id]
 	if t == nil {
 		return nil
@@ -131,7 +132,7 @@ func (w *world) partition(id metadata.UUID, partition int32) *partitionState {
 }
 
 // promise keeps a record that must not be lost.
-func (w *world) promise(topic metadata.UUID, partition int32, all ...evidence) {
+func (w *world) promise(topic kafka.UUID, partition int32, all ...evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if p := w.partition(topic, partition); p != nil {
@@ -142,7 +143,7 @@ func (w *world) promise(topic metadata.UUID, partition int32, all ...evidence) {
 
 // acknowledged takes an acknowledgement of acks=all: each record is a promise from now on. since is the leader epoch that
 // the node knew when it was asked.
-func (w *world) acknowledged(node int, topic metadata.UUID, partition, since int32, base int64, ids []uint64) {
+func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32, base int64, ids []uint64) {
 	found := w.written(node, topic, partition, base, ids)
 	if len(found) == len(ids) {
 		w.promise(topic, partition, found...)
@@ -166,7 +167,7 @@ func (w *world) acknowledged(node int, topic metadata.UUID, partition, since int
 }
 
 // written finds records in the log of the node that acknowledged them just now.
-func (w *world) written(node int, topic metadata.UUID, partition int32, base int64, ids []uint64) (found []evidence) {
+func (w *world) written(node int, topic kafka.UUID, partition int32, base int64, ids []uint64) (found []evidence) {
 	one := w.replicaAt(node, topic, partition)
 	if one == nil {
 		return nil
@@ -208,7 +209,7 @@ func (w *world) abandon(ids []uint64) {
 }
 
 // replicaAt is a node's replica of a partition, nil if it has none now.
-func (w *world) replicaAt(node int, topic metadata.UUID, partition int32) *replica.Partition {
+func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.Partition {
 	if n := w.hosts[node-1].node(); n != nil && n.Replicas() != nil {
 		if one, err := n.Replicas().PartitionByID(topic, partition); err == nil {
 			return one
@@ -218,7 +219,7 @@ func (w *world) replicaAt(node int, topic metadata.UUID, partition int32) *repli
 }
 
 // roleAt is what a node believes of a partition: no epoch and nobody in sync if it has none.
-func (w *world) roleAt(node int, topic metadata.UUID, partition int32) core.LeaderAndISR {
+func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderAndISR {
 	if one := w.replicaAt(node, topic, partition); one != nil {
 		return one.Role().LeaderAndISR
 	}
@@ -290,7 +291,7 @@ func (w *world) offsetsLost(v *evidence) bool {
 	return p != nil && w.allLost(p, v)
 }
 
-func (w *world) topicGone(id metadata.UUID) bool {
+func (w *world) topicGone(id kafka.UUID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	t := w.decided.topics[id]

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -19,17 +20,17 @@ import (
 type broker struct {
 	w    *world
 	id   int32
-	dirs []metadata.UUID
+	dirs []kafka.UUID
 
 	life        int
 	up          bool
-	incarnation metadata.UUID
+	incarnation kafka.UUID
 	epoch       int64 // -1 until registered
 	last        int64 // epoch to name at the next registration: -1 unless the last stop was clean
 	registering bool
 	fenced      bool
 	leaving     bool
-	offline     []metadata.UUID
+	offline     []kafka.UUID
 
 	// The copy of the metadata.
 	leader      int32
@@ -55,7 +56,7 @@ func (b *broker) start() {
 	}
 	b.life++
 	b.up, b.epoch, b.fenced, b.leaving, b.registering, b.offline = true, -1, true, false, false, nil
-	b.incarnation = metadata.NewUUID(bytesOf{b.w.rng})
+	b.incarnation = kafka.NewUUID(bytesOf{b.w.rng})
 	b.leader, b.leaderEpoch, b.image, b.end, b.endEpoch, b.loading, b.applied = -1, 0, metadata.EmptyImage(), 0, 0, nil, 0
 	b.w.mark("broker", int64(b.id))
 	b.follow(b.life)
@@ -383,7 +384,7 @@ func (b *broker) register(life int, next func(time.Duration)) {
 		return c.RegisterBroker(at, req)
 	}}
 	r.holds = func(before *metadata.Image) error {
-		if old, ok := before.Broker(b.id); ok && old.Epoch >= r.next && old.IncarnationID != metadata.UUID(req.IncarnationID) {
+		if old, ok := before.Broker(b.id); ok && old.Epoch >= r.next && old.IncarnationID != kafka.UUID(req.IncarnationID) {
 			return fmt.Errorf("epoch %d does not grow", old.Epoch)
 		}
 		return nil

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
@@ -31,10 +32,10 @@ type checker struct {
 	leads map[lead]int32
 	// claims wait for the end of the step, late ones, of a process that ended in it, until the truth has come so far.
 	claims, late []claim
-	voters       []metadata.VotersEntry  // as of the last change that was committed
-	blocks       map[int64]bool          // starts of blocks of producer ids that were given out
-	brokerEpochs map[int64]metadata.UUID // the incarnation that got each
-	topicIDs     map[metadata.UUID]bool
+	voters       []metadata.VotersEntry // as of the last change that was committed
+	blocks       map[int64]bool         // starts of blocks of producer ids that were given out
+	brokerEpochs map[int64]kafka.UUID   // the incarnation that got each
+	topicIDs     map[kafka.UUID]bool
 	looks        int
 }
 
@@ -45,14 +46,14 @@ type claim struct {
 }
 
 type lead struct {
-	topic     metadata.UUID
+	topic     kafka.UUID
 	partition int32
 	epoch     int32
 }
 
 func newChecker(w *world) *checker {
 	return &checker{w: w, image: metadata.EmptyImage(), first: map[int32]int64{}, leaders: map[int32]int32{}, leads: map[lead]int32{}, blocks: map[int64]bool{},
-		brokerEpochs: map[int64]metadata.UUID{}, topicIDs: map[metadata.UUID]bool{}}
+		brokerEpochs: map[int64]kafka.UUID{}, topicIDs: map[kafka.UUID]bool{}}
 }
 
 // after looks at a controller after its turn.
@@ -257,7 +258,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 }
 
 // oneLeader is P3.
-func (k *checker) oneLeader(topic metadata.UUID, p *metadata.Partition) {
+func (k *checker) oneLeader(topic kafka.UUID, p *metadata.Partition) {
 	at := lead{topic, p.ID, p.LeaderEpoch}
 	if other, ok := k.leads[at]; ok && other != p.Leader {
 		k.w.fail("P3: %s-%d is led by %d and by %d in epoch %d", topic, p.ID, other, p.Leader, p.LeaderEpoch)

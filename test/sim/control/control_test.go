@@ -15,6 +15,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -59,7 +60,7 @@ func newWorld(seed uint64) *world {
 		voters = 5
 	}
 	for id := int32(1); id <= 5; id++ {
-		s := &server{w: w, id: id, static: id <= voters, mem: newDisk(w), once: map[metadata.UUID]bool{}}
+		s := &server{w: w, id: id, static: id <= voters, mem: newDisk(w), once: map[kafka.UUID]bool{}}
 		w.servers[id], w.serverIDs, w.everybody = s, append(w.serverIDs, id), append(w.everybody, id)
 		if s.static {
 			w.static = append(w.static, id)
@@ -68,7 +69,7 @@ func newWorld(seed uint64) *world {
 	for id := int32(101); id <= 105; id++ {
 		b := &broker{w: w, id: id, last: -1}
 		for range 1 + w.rng.IntN(2) {
-			b.dirs = append(b.dirs, metadata.NewUUID(bytesOf{w.rng}))
+			b.dirs = append(b.dirs, kafka.NewUUID(bytesOf{w.rng}))
 		}
 		w.brokers, w.everybody = append(w.brokers, b), append(w.everybody, id)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/vfs"
@@ -62,9 +63,9 @@ type server struct {
 
 	mem  *vfs.Mem
 	disk *vfs.Fault
-	dir  metadata.UUID // of the disk, as the process has read it
+	dir  kafka.UUID // of the disk, as the process has read it
 	// once is the directories of this machine that were voters: one that was removed must not be added again.
-	once    map[metadata.UUID]bool
+	once    map[kafka.UUID]bool
 	emptied bool // the disk is new, and no process has read it
 	manual  bool // the operator removes the wiped voter, and does not wait for the automatic replacement
 	// readyAt is the high watermark at which this replacement of a voter is ready; 0: it is, -1: not known yet.
@@ -211,7 +212,7 @@ func (s *server) format() error {
 	}
 	var known bool
 	if s.dir, known = quorum.StoredDirectoryID(s.disk, metaDir); !known {
-		s.dir = metadata.NewUUID(bytesOf{s.w.rng})
+		s.dir = kafka.NewUUID(bytesOf{s.w.rng})
 		if s.static {
 			err = quorum.MarkForming(s.disk, metaDir)
 		} else {

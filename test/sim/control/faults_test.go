@@ -3,6 +3,7 @@ package control
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/vfs"
@@ -150,7 +151,7 @@ func (w *world) troubleBroker() {
 	default:
 		if len(b.dirs) > 1 && len(b.offline) == 0 {
 			w.count("failed log directories")
-			b.offline = []metadata.UUID{b.dirs[0]}
+			b.offline = []kafka.UUID{b.dirs[0]}
 		}
 	}
 }
@@ -171,7 +172,7 @@ func (w *world) changeVoters() {
 	if voters == nil {
 		voters = active.core.Status().Voters
 	}
-	votes := map[int32]metadata.UUID{}
+	votes := map[int32]kafka.UUID{}
 	gone := -1
 	for i, v := range voters {
 		votes[v.VoterID] = v.VoterDirectoryID
@@ -271,7 +272,7 @@ func (s *server) ready() bool {
 }
 
 // duplicateDirectory is the directory id of every second process with the node id of a live voter.
-var duplicateDirectory = metadata.UUID{0: 0xdd, 15: 0xdd}
+var duplicateDirectory = kafka.UUID{0: 0xdd, 15: 0xdd}
 
 // duplicates makes an empty controller respond at the address of each live voter now and then, as with a host name
 // that resolves to two machines. The checker fails if one becomes a voter.

@@ -11,6 +11,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -31,7 +32,7 @@ type input struct {
 	kind   opKind
 	number int32
 	value  string
-	id     metadata.UUID
+	id     kafka.UUID
 }
 
 // output is what was answered.
@@ -43,7 +44,7 @@ type output struct {
 // register is a topic, or a value by another name.
 type register struct {
 	exists bool
-	id     metadata.UUID
+	id     kafka.UUID
 	number int32
 	value  string
 }
@@ -164,7 +165,7 @@ func (h *history) linearizable() error {
 func TestHistoryThatIsNotLinearizableIsFound(t *testing.T) {
 	// A read that begins after a creation was answered sees the topic; one that overlaps it may or may not; a change that
 	// nobody answered, and that was not committed, is never seen.
-	id := metadata.UUID{1: 1}
+	id := kafka.UUID{1: 1}
 	create := porcupine.Operation{Input: &input{kind: opCreate, number: 3, id: id}, Call: 0, Output: output{}, Return: 10}
 	read := func(call, end int64, seen register) porcupine.Operation {
 		return porcupine.Operation{ClientId: 1, Input: &input{kind: opRead}, Call: call, Output: output{state: seen}, Return: end}
@@ -179,7 +180,7 @@ func TestHistoryThatIsNotLinearizableIsFound(t *testing.T) {
 		{"overlapping", []porcupine.Operation{create, read(5, 12, register{}), read(6, 7, register{})}, true},
 		{"not seen", []porcupine.Operation{create, read(11, 12, register{})}, false},
 		{"seen and then not", []porcupine.Operation{create, read(1, 2, there), read(3, 4, register{})}, false},
-		{"another topic", []porcupine.Operation{create, read(11, 12, register{exists: true, id: metadata.UUID{1: 2}, number: 3})}, false},
+		{"another topic", []porcupine.Operation{create, read(11, 12, register{exists: true, id: kafka.UUID{1: 2}, number: 3})}, false},
 		{"a value of nobody's", []porcupine.Operation{create, read(11, 12, register{exists: true, id: id, number: 3, value: "7"})}, false},
 		{"refused without reason", []porcupine.Operation{create, {Input: &input{kind: opDelete}, Call: 11, Output: output{fault: controller.ErrUnknownTopicOrPartition}, Return: 12}}, false},
 	} {

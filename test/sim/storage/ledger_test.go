@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
@@ -12,7 +13,7 @@ import (
 
 // part is one partition, and what is owed to those who wrote it.
 type part struct {
-	tp  log.TopicPartition
+	tp  kafka.TopicPartition
 	id  [16]byte
 	cfg log.Config
 

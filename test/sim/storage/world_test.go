@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
@@ -37,7 +38,7 @@ type world struct {
 	// watch sees every file operation of the living node, but for those of the checker.
 	watch    func(vfs.Operation) *vfs.Failure
 	checking bool
-	failed   map[log.TopicPartition]error
+	failed   map[kafka.TopicPartition]error
 	watchful bool // look at everything after every step
 	// threads is how many logs are recovered, and closed, at a time. More than one makes the order of operations another each time:
 	// only where no fault is injected, whose outcome does not depend on it.
@@ -51,7 +52,7 @@ func newWorld(seed uint64) *world {
 }
 
 func (w *world) part(topic string, cfg log.Config) *part {
-	p := &part{tp: log.TopicPartition{Topic: topic}, cfg: cfg, nextSeq: map[int64]int32{}}
+	p := &part{tp: kafka.TopicPartition{Topic: topic}, cfg: cfg, nextSeq: map[int64]int32{}}
 	p.id[0], p.id[1] = byte(len(w.parts)+1), 7
 	w.parts = append(w.parts, p)
 	return p
@@ -63,8 +64,8 @@ func options(fsys vfs.FS, threads int, now func() time.Time, background func(fun
 }
 
 // judge keeps the partitions that are not known to be deleted.
-func judge(parts []*part) func(log.TopicPartition, [16]byte) log.Verdict {
-	return func(tp log.TopicPartition, id [16]byte) log.Verdict {
+func judge(parts []*part) func(kafka.TopicPartition, [16]byte) log.Verdict {
+	return func(tp kafka.TopicPartition, id [16]byte) log.Verdict {
 		for _, p := range parts {
 			if p.tp == tp && !p.deleted {
 				return log.Verdict{Keep: id == p.id, Config: p.cfg, Reason: "topic id", TopicID: p.id}

@@ -1,4 +1,4 @@
-package metadata
+package kafka
 
 import (
 	"bytes"
@@ -68,7 +68,7 @@ func NewUUID(random io.Reader) UUID {
 	for {
 		var u UUID
 		if _, err := io.ReadFull(random, u[:]); err != nil {
-			panic("metadata: random source: " + err.Error())
+			panic("kafka: random source: " + err.Error())
 		}
 		u[6] = u[6]&0x0f | 0x40
 		u[8] = u[8]&0x3f | 0x80
