@@ -79,7 +79,8 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	}
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, wire.DialOptions{ClientID: p.clientID, Broker: p.broker.identity()})
+	options := wire.DialOptions{ClientID: p.clientID, Broker: p.broker.identity()}
+	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, options)
 	if err != nil {
 		return nil, err
 	}

@@ -206,7 +206,8 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 		matched := DescribeACLs(o.img, filter)
 		// A rule counts for each filter that matches it, because the response repeats it.
 		if matches += len(matched); matches > MaxRecordsPerRequest {
-			return failed(faultf(ErrInvalidRequest, "the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
+			return failed(faultf(ErrInvalidRequest,
+				"the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
 		}
 		for _, rec := range matched {
 			if removed[rec.ID] {

@@ -56,7 +56,10 @@ type traffic struct {
 }
 
 func newTraffic(n int64) traffic {
-	return traffic{clients: newBudgets(n), admin: newBudgets(n / 4), control: newBudgets(n / 4), brokers: &budgets{}}
+	return traffic{
+		clients: newBudgets(n), admin: newBudgets(n / 4), control: newBudgets(max(n, DefaultRequestMemory) / 4),
+		brokers: &budgets{},
+	}
 }
 
 func (t traffic) used() int64 { return t.clients.used() + t.admin.used() + t.control.used() }
@@ -143,8 +146,8 @@ func (r *Request) releaseRequest() {
 	r.handling, r.allowance = nil, 0
 }
 
-// A transfer is too slow if, in slowPeriods consecutive periods of rateInterval, it ran at a rate at which it would take
-// longer than transferTime in total.
+// A transfer is too slow if, in slowPeriods consecutive periods of rateInterval, it ran at a rate at which it would
+// take longer than transferTime in total.
 const (
 	slowPeriods  = 3
 	rateInterval = 500 * time.Millisecond

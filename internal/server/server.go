@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/quota"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -106,7 +107,7 @@ type Server struct {
 	log     *slog.Logger
 	traffic traffic
 	metrics *metrics
-	lines   connLines
+	lines   quota.LogLimiter
 
 	nextConn  atomic.Uint64
 	listeners []*listener

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// Memory bounds the estimated size of the state that clients create in the shards of one coordinator. Any client may fill
-// the first three quarters. The rest is a reserve of which each client can take Max/clientShares, so that one runaway
-// client does not lock out the others. It is safe for concurrent use.
+// Memory bounds the estimated size of the state that clients create in the shards of one coordinator. Any client may
+// fill the first three quarters. The rest is a reserve of which each client can take Max/clientShares, so that one
+// runaway client does not lock out the others. It is safe for concurrent use.
 type Memory struct {
 	// Max is the limit in bytes. It applies to growth only: state that is already in the log is always loaded.
 	Max int64

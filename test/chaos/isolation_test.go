@@ -24,9 +24,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestClientIsolation sends the most amplifying, the slowest and the longest-waiting requests of every advertised API to
-// nodes with 512 MB and default settings. A well-behaved client must see no error, and the controller must not change.
-// ISOLATION_SCALE=n multiplies the number of hostile connections and the length of arrays.
+// TestClientIsolation sends the most amplifying, the slowest and the longest-waiting requests of every advertised API
+// to nodes with 512 MB and default settings. A well-behaved client must see no error, and the controller must not
+// change. ISOLATION_SCALE=n multiplies the number of hostile connections and the length of arrays.
 func TestClientIsolation(t *testing.T) {
 	scale, _ := strconv.Atoi(os.Getenv("ISOLATION_SCALE")) // unset: 0
 	scale = max(scale, 1)
@@ -190,7 +190,8 @@ func holdOpen(t *testing.T, addr string, streams [][]byte, trickle int) {
 	})
 }
 
-// sendSlowly announces requests of every API and size class on both listeners, and sends a little or nearly all of each.
+// sendSlowly announces requests of every API and size class on both listeners, and sends a little or nearly all of
+// each.
 func (c *limitedCluster) sendSlowly(t *testing.T, scale int) {
 	streams := map[string][][]byte{}
 	for key, addrs := range c.served {
