@@ -46,8 +46,11 @@ func (c *conn) receive(key int16, size int) (*Request, error) {
 // this host, so a slow sender never holds it.
 func (c *conn) readBody(r *Request) error {
 	limit := c.srv.opts.RequestMemory
-	if r.fromBroker() {
+	switch r.budgets {
+	case c.srv.traffic.brokers:
 		limit = math.MaxInt64
+	case c.srv.traffic.control:
+		limit = max(limit, DefaultRequestMemory) // a rejected AlterPartition would be resent forever
 	}
 	cost, err := decodeCost(r.Key, r.Size, limit)
 	if err != nil {
@@ -116,8 +119,8 @@ func (c *conn) awaitBody(r *Request) error {
 	return nil
 }
 
-// growReceiveBuffer asks the kernel to buffer n bytes, so that a fast sender can complete its request and pass a queue of
-// slow ones. Linux grows the buffer to fit the low-water mark; unlike SO_RCVBUF, that leaves automatic tuning on and
+// growReceiveBuffer asks the kernel to buffer n bytes, so that a fast sender can complete its request and pass a queue
+// of slow ones. Linux grows the buffer to fit the low-water mark; unlike SO_RCVBUF, that leaves automatic tuning on and
 // respects socket.receive.buffer.bytes. Where it has no effect, the request waits for its turn.
 func growReceiveBuffer(nc net.Conn, n int) {
 	tcp, ok := nc.(*net.TCPConn)

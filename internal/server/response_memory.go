@@ -12,9 +12,9 @@ const maxBuilders = 4
 
 // describing wraps the handler of a read-only API whose response can be much larger than its request.
 //
-// The response is charged to the sending budget while it is built (see Request.reserve). If the memory is not available,
-// the partial response is discarded and the handler runs again once it is, so a queued request holds no response. A
-// response above Options.MaxResponse closes the connection.
+// The response is charged to the sending budget while it is built (see Request.reserve). If the memory is not
+// available, the partial response is discarded and the handler runs again once it is, so a queued request holds no
+// response. A response above Options.MaxResponse closes the connection.
 func describing(h Handler) Handler {
 	handle := h.Handle
 	// An element exists before it is charged, so the number of builders bounds the uncharged memory.

@@ -9,9 +9,9 @@ import (
 // tagBroker is the tagged field (KIP-482) of ApiVersions that carries a BrokerIdentity. Apache Kafka ignores it.
 const tagBroker = 32001
 
-// BrokerIdentity distinguishes a broker from a client on a listener that both use. The incarnation id is random for each
-// process and is published only in the metadata log, which client listeners do not serve. The identity selects a memory
-// budget; it grants no permissions.
+// BrokerIdentity distinguishes a broker from a client on a listener that both use. The incarnation id is random for
+// each process and is published only in the metadata log, which client listeners do not serve. The identity selects a
+// memory budget; it grants no permissions.
 type BrokerIdentity struct {
 	ID          int32
 	Incarnation [16]byte

@@ -342,8 +342,10 @@ func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
 			if version >= 5 {
 				return
 			}
-			if codes := p.offsets(version, alone(group), tp, commit{offset: 1, epoch: -1}); codes[0] != 48 {
-				t.Errorf("v%d without being added: error %d", version, codes[0])
+			// Retried, because the previous transaction's markers may still be in progress.
+			unadded := func() int16 { return p.offsets(version, alone(group), tp, commit{offset: 1, epoch: -1})[0] }
+			if code := until(t, unadded); code != 48 {
+				t.Errorf("v%d without being added: error %d", version, code)
 			}
 			add := kmsg.NewPtrAddOffsetsToTxnRequest()
 			add.TransactionalID, add.ProducerID, add.ProducerEpoch, add.Group = p.txn, p.id, p.epoch, group
