@@ -5,105 +5,15 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"math"
-	"strings"
+	"reflect"
 
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Records of internal topics that this version keeps and does not work with are shown by their schemas alone, in the
-// words of Kafka's own dump tool.
-//
-// A schema is fields, each "name:type" with a space between. A type is i8, i16, i32, i64, s (string), by (bytes),
-// u (uuid), [fields or a type] (an array), {fields} (a struct); ? after it makes it nullable, @n a tagged field.
-
-type schemaKind uint8
-
-const (
-	schemaInt8 schemaKind = iota
-	schemaInt16
-	schemaInt32
-	schemaInt64
-	schemaString
-	schemaBytes
-	schemaUUID
-	schemaArray
-	schemaStruct
-)
-
-type schemaField struct {
-	name     string
-	kind     schemaKind
-	nullable bool
-	tag      int           // -1: not tagged
-	fields   []schemaField // of a struct, or of an array of structs
-	elem     *schemaField  // of an array of something else
-}
-
-// schemaParser reads schemas, which are constants of this file: what it does not understand is a mistake here.
-type schemaParser struct{ rest string }
-
-func parseSchema(text string) []schemaField {
-	p := &schemaParser{text}
-	fields := p.fields("")
-	if p.rest != "" {
-		panic("cli: schema " + text)
-	}
-	return fields
-}
-
-func (p *schemaParser) fields(end string) (fields []schemaField) {
-	for p.rest != "" && (end == "" || !strings.HasPrefix(p.rest, end)) {
-		name, rest, _ := strings.Cut(p.rest, ":")
-		p.rest = rest
-		f := p.typ()
-		f.name = name
-		fields = append(fields, f)
-		p.rest = strings.TrimPrefix(p.rest, " ")
-	}
-	p.rest = strings.TrimPrefix(p.rest, end)
-	return fields
-}
-
-var schemaWords = []struct {
-	word string
-	kind schemaKind
-}{{"i8", schemaInt8}, {"i16", schemaInt16}, {"i32", schemaInt32}, {"i64", schemaInt64}, {"by", schemaBytes}, {"s", schemaString}, {"u", schemaUUID}}
-
-func (p *schemaParser) typ() schemaField {
-	f := schemaField{tag: -1}
-	switch {
-	case strings.HasPrefix(p.rest, "{"):
-		p.rest = p.rest[1:]
-		f.kind, f.fields = schemaStruct, p.fields("}")
-	case strings.HasPrefix(p.rest, "["):
-		p.rest = p.rest[1:]
-		f.kind = schemaArray
-		if inner, _, _ := strings.Cut(p.rest, "]"); strings.Contains(inner, ":") {
-			f.fields = p.fields("]")
-		} else {
-			elem := p.typ()
-			f.elem, p.rest = &elem, strings.TrimPrefix(p.rest, "]")
-		}
-	default:
-		for _, w := range schemaWords {
-			if strings.HasPrefix(p.rest, w.word) {
-				f.kind, p.rest = w.kind, p.rest[len(w.word):]
-				break
-			}
-		}
-	}
-	if strings.HasPrefix(p.rest, "?") {
-		f.nullable, p.rest = true, p.rest[1:]
-	}
-	if strings.HasPrefix(p.rest, "@") {
-		f.tag, p.rest = int(p.rest[1]-'0'), p.rest[2:]
-	}
-	return f
-}
-
-// object is a JSON object with its members in order.
+// object is a JSON object whose members keep their order.
 type object []member
 
 type member struct {
@@ -113,286 +23,168 @@ type member struct {
 
 // MarshalJSON implements json.Marshaler.
 func (o object) MarshalJSON() ([]byte, error) {
-	var b bytes.Buffer
-	b.WriteByte('{')
-	for i, m := range o {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		name, err := json.Marshal(m.name)
-		if err != nil {
-			return nil, err
-		}
+	var members [][]byte
+	for _, m := range o {
 		value, err := json.Marshal(m.value)
 		if err != nil {
 			return nil, err
 		}
-		b.Write(name)
-		b.WriteByte(':')
-		b.Write(value)
+		members = append(members, fmt.Appendf(nil, "%q:%s", m.name, value))
 	}
-	b.WriteByte('}')
-	return b.Bytes(), nil
+	return fmt.Appendf(nil, "{%s}", bytes.Join(members, []byte(","))), nil
 }
 
-// schemaReader takes values off a record. After the first fault bad names the field and everything reads as zero.
-type schemaReader struct {
-	b        []byte
-	flexible bool
-	bad      string
-}
-
-func (r *schemaReader) take(n int, field string) []byte {
-	if r.bad != "" || n < 0 || n > len(r.b) {
-		if r.bad == "" {
-			r.bad = field
-		}
-		return nil
+// The JSON names below are those that Kafka's dump tool prints.
+type (
+	groupIDKey struct {
+		Group string `json:"groupId"`
 	}
-	head := r.b[:n]
-	r.b = r.b[n:]
-	return head
-}
-
-func (r *schemaReader) number(size int, field string) int64 {
-	b := r.take(size, field)
-	if b == nil {
-		return 0
+	memberKey struct {
+		Group  string `json:"groupId"`
+		Member string `json:"memberId"`
 	}
-	switch size {
-	case 1:
-		return int64(int8(b[0]))
-	case 2:
-		return int64(int16(binary.BigEndian.Uint16(b)))
-	case 4:
-		return int64(int32(binary.BigEndian.Uint32(b)))
+	regexKey struct {
+		Group string `json:"groupId"`
+		Regex string `json:"regularExpression"`
 	}
-	return int64(binary.BigEndian.Uint64(b))
-}
-
-func (r *schemaReader) uvarint(field string) int {
-	v, n := binary.Uvarint(r.b)
-	if r.bad != "" || n <= 0 || v > math.MaxInt32 {
-		if r.bad == "" {
-			r.bad = field
-		}
-		return 0
+	transactionKey struct {
+		ID string `json:"transactionalId"`
 	}
-	r.b = r.b[n:]
-	return int(v)
-}
-
-// length of a string (of 2 bytes where not flexible), of bytes or an array (of 4); -1 is null.
-func (r *schemaReader) length(fixed int, field string) int {
-	if r.flexible {
-		return r.uvarint(field) - 1
+	partitionMetadataValue struct {
+		Topics []struct {
+			ID         kafka.UUID `json:"topicId"`
+			Name       string     `json:"topicName"`
+			Count      int32      `json:"numPartitions"`
+			Partitions []struct {
+				Partition int32    `json:"partition"`
+				Racks     []string `json:"racks"`
+			} `json:"partitionMetadata"`
+		} `json:"topics"`
 	}
-	return int(r.number(fixed, field))
-}
-
-func (r *schemaReader) value(f *schemaField) any {
-	switch f.kind {
-	case schemaInt8:
-		return r.number(1, f.name)
-	case schemaInt16:
-		return r.number(2, f.name)
-	case schemaInt32:
-		return r.number(4, f.name)
-	case schemaInt64:
-		return r.number(8, f.name)
-	case schemaUUID:
-		var id kafka.UUID
-		copy(id[:], r.take(len(id), f.name))
-		return id
-	case schemaString, schemaBytes:
-		n := r.length(2+2*int(f.kind-schemaString), f.name)
-		if n < 0 && f.nullable {
-			return nil
-		}
-		if b := r.take(n, f.name); f.kind == schemaBytes {
-			return b
-		} else {
-			return string(b)
-		}
-	case schemaArray:
-		n := r.length(4, f.name)
-		if n < 0 && f.nullable {
-			return nil
-		}
-		if n < 0 || n > len(r.b) { // each element takes a byte or more
-			r.take(-1, f.name)
-			return nil
-		}
-		out := make([]any, 0, n)
-		for i := 0; i < n && r.bad == ""; i++ {
-			if f.elem != nil {
-				out = append(out, r.value(f.elem))
-			} else {
-				out = append(out, r.structure(f.fields))
-			}
-		}
-		return out
+	transactionValue struct {
+		ProducerID         int64             `json:"producerId"`
+		PreviousProducerID optionalID        `json:"previousProducerId,omitzero" kafka:"tag=0,default=-1"`
+		NextProducerID     optionalID        `json:"nextProducerId,omitzero" kafka:"tag=1,default=-1"`
+		ProducerEpoch      int16             `json:"producerEpoch"`
+		NextProducerEpoch  optionalEpoch     `json:"nextProducerEpoch,omitzero" kafka:"tag=3,default=-1"`
+		TimeoutMs          int32             `json:"transactionTimeoutMs"`
+		Status             transactionStatus `json:"transactionStatus"`
+		Partitions         []struct {
+			Topic      string  `json:"topic"`
+			Partitions []int32 `json:"partitionIds"`
+		} `json:"transactionPartitions" kafka:"nullable"`
+		LastUpdateMs  int64      `json:"transactionLastUpdateTimestampMs"`
+		StartMs       int64      `json:"transactionStartTimestampMs"`
+		ClientVersion int16      `json:"clientTransactionVersion,omitzero" kafka:"tag=2"`
+		Unknown       codec.Tags `json:"unknownTags,omitempty"`
 	}
-	if f.nullable && f.tag < 0 && r.number(1, f.name) < 0 || f.nullable && f.tag >= 0 && r.uvarint(f.name) == 0 {
-		return nil
-	}
-	return r.structure(f.fields)
-}
-
-// structure reads fields and, where flexible, the tagged ones behind them. Tagged fields that are not there are not
-// shown, but for structs, as Kafka's tool does it.
-func (r *schemaReader) structure(fields []schemaField) object {
-	values := make([]any, len(fields))
-	shown := make([]bool, len(fields))
-	for i := range fields {
-		if fields[i].tag < 0 {
-			values[i], shown[i] = r.value(&fields[i]), true
-		} else {
-			shown[i] = fields[i].kind == schemaStruct
-		}
-	}
-	var unknown []int
-	if r.flexible {
-		for n := r.uvarint("tags"); n > 0 && r.bad == ""; n-- {
-			tag, size := r.uvarint("tag"), r.uvarint("size of tag")
-			sub := schemaReader{b: r.take(size, "tagged field"), flexible: true}
-			known := false
-			for i := range fields {
-				if fields[i].tag == tag {
-					values[i], shown[i], known = sub.value(&fields[i]), true, true
-				}
-			}
-			if !known {
-				unknown = append(unknown, tag)
-			}
-			if sub.bad != "" {
-				r.bad = sub.bad
-			}
-		}
-	}
-	out := object{}
-	for i := range fields {
-		if shown[i] {
-			out = append(out, member{fields[i].name, values[i]})
-		}
-	}
-	if unknown != nil {
-		out = append(out, member{"unknownTags", unknown})
-	}
-	return out
-}
-
-// keptRecord is a kind of record that is kept and shown, and not worked with.
-type keptRecord struct {
-	name       string
-	key, value []schemaField
-	flexible   int16 // the lowest flexible version of the value
-	versions   int16 // the highest version known; -1: the value is not decoded
-}
-
-func kept(name, key, value string) keptRecord {
-	k := keptRecord{name: name, key: parseSchema(key), versions: -1}
-	if value != "" {
-		k.value, k.versions = parseSchema(value), 0
-	}
-	return k
-}
-
-const (
-	ofGroup       = "groupId:s"
-	ofMember      = "groupId:s memberId:s"
-	assignment    = "[topicId:u partitions:[i32]]"
-	assignedSince = "[topicId:u partitions:[i32] assignmentEpochs:[i32]?@0]"
 )
 
-// keptGroupRecords are the records of __consumer_offsets by the type in their keys, but for those of classic groups.
-var keptGroupRecords = map[int16]keptRecord{
-	3: kept("ConsumerGroupMetadata", ofGroup, "epoch:i32 metadataHash:i64@0"),
-	4: kept("ConsumerGroupPartitionMetadata", ofGroup, "topics:[topicId:u topicName:s numPartitions:i32 partitionMetadata:[partition:i32 racks:[s]]]"),
-	5: kept("ConsumerGroupMemberMetadata", ofMember, "instanceId:s? rackId:s? clientId:s clientHost:s subscribedTopicNames:[s] subscribedTopicRegex:s? rebalanceTimeoutMs:i32 serverAssignor:s? "+
-		"classicMemberMetadata:{sessionTimeoutMs:i32 supportedProtocols:[name:s metadata:by]}?@0"),
-	6:  kept("ConsumerGroupTargetAssignmentMetadata", ofGroup, "assignmentEpoch:i32 assignmentTimestamp:i64@0"),
-	7:  kept("ConsumerGroupTargetAssignmentMember", ofMember, "topicPartitions:"+assignment),
-	8:  kept("ConsumerGroupCurrentMemberAssignment", ofMember, "memberEpoch:i32 previousMemberEpoch:i32 state:i8 assignedPartitions:"+assignedSince+" partitionsPendingRevocation:"+assignedSince),
-	9:  kept("ShareGroupPartitionMetadata", ofGroup, ""),
-	10: kept("ShareGroupMemberMetadata", ofMember, ""),
-	11: kept("ShareGroupMetadata", ofGroup, ""),
-	12: kept("ShareGroupTargetAssignmentMetadata", ofGroup, ""),
-	13: kept("ShareGroupTargetAssignmentMember", ofMember, ""),
-	14: kept("ShareGroupCurrentMemberAssignment", ofMember, ""),
-	15: kept("ShareGroupStatePartitionMetadata", ofGroup, ""),
-	16: kept("ConsumerGroupRegularExpression", "groupId:s regularExpression:s", "topics:[s] version:i64 timestamp:i64"),
-	17: kept("StreamsGroupMetadata", ofGroup, ""),
-	19: kept("StreamsGroupMemberMetadata", ofMember, ""),
-	20: kept("StreamsGroupTargetAssignmentMetadata", ofGroup, ""),
-	21: kept("StreamsGroupTargetAssignmentMember", ofMember, ""),
-	22: kept("StreamsGroupCurrentMemberAssignment", ofMember, ""),
-	23: kept("StreamsGroupTopology", ofGroup, ""),
+// optionalID and optionalEpoch are omitted from JSON if they are -1.
+type (
+	optionalID    int64
+	optionalEpoch int16
+)
+
+func (id optionalID) IsZero() bool   { return id == -1 }
+func (e optionalEpoch) IsZero() bool { return e == -1 }
+
+type transactionStatus int8
+
+var transactionStates = []string{
+	"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence",
 }
 
-// transactionRecord is the one kind of record in __transaction_state.
-var transactionRecord = keptRecord{
-	name: "TransactionMetadata", key: parseSchema("transactionalId:s"), flexible: 1, versions: 1,
-	value: parseSchema("producerId:i64 previousProducerId:i64@0 nextProducerId:i64@1 producerEpoch:i16 nextProducerEpoch:i16@3 transactionTimeoutMs:i32 transactionStatus:i8 " +
-		"transactionPartitions:[topic:s partitionIds:[i32]]? transactionLastUpdateTimestampMs:i64 transactionStartTimestampMs:i64 clientTransactionVersion:i16@2"),
+// MarshalJSON returns the name of a known status, and otherwise its number.
+func (s transactionStatus) MarshalJSON() ([]byte, error) {
+	if s >= 0 && int(s) < len(transactionStates) {
+		return json.Marshal(transactionStates[s])
+	}
+	return json.Marshal(int8(s))
 }
 
-var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+// recordSchema describes one record type of an internal topic.
+type recordSchema struct {
+	name       string
+	key, value any   // zero values of the structs; a nil value is printed undecoded
+	version    int16 // the newest value version, and the only flexible one
+}
+
+// groupSchemas has the record types of __consumer_offsets other than offsets and classic groups.
+var groupSchemas = map[int16]recordSchema{
+	3:  {"ConsumerGroupMetadata", groupIDKey{}, group.ConsumerGroupValue{}, 0},
+	4:  {"ConsumerGroupPartitionMetadata", groupIDKey{}, partitionMetadataValue{}, 0},
+	5:  {"ConsumerGroupMemberMetadata", memberKey{}, group.ConsumerMemberValue{}, 0},
+	6:  {"ConsumerGroupTargetAssignmentMetadata", groupIDKey{}, group.ConsumerTargetValue{}, 0},
+	7:  {"ConsumerGroupTargetAssignmentMember", memberKey{}, group.ConsumerTargetMemberValue{}, 0},
+	8:  {"ConsumerGroupCurrentMemberAssignment", memberKey{}, group.ConsumerCurrentValue{}, 0},
+	9:  {"ShareGroupPartitionMetadata", groupIDKey{}, nil, 0},
+	10: {"ShareGroupMemberMetadata", memberKey{}, nil, 0},
+	11: {"ShareGroupMetadata", groupIDKey{}, nil, 0},
+	12: {"ShareGroupTargetAssignmentMetadata", groupIDKey{}, nil, 0},
+	13: {"ShareGroupTargetAssignmentMember", memberKey{}, nil, 0},
+	14: {"ShareGroupCurrentMemberAssignment", memberKey{}, nil, 0},
+	15: {"ShareGroupStatePartitionMetadata", groupIDKey{}, nil, 0},
+	16: {"ConsumerGroupRegularExpression", regexKey{}, group.ConsumerRegexValue{}, 0},
+	17: {"StreamsGroupMetadata", groupIDKey{}, nil, 0},
+	19: {"StreamsGroupMemberMetadata", memberKey{}, nil, 0},
+	20: {"StreamsGroupTargetAssignmentMetadata", groupIDKey{}, nil, 0},
+	21: {"StreamsGroupTargetAssignmentMember", memberKey{}, nil, 0},
+	22: {"StreamsGroupCurrentMemberAssignment", memberKey{}, nil, 0},
+	23: {"StreamsGroupTopology", groupIDKey{}, nil, 0},
+}
+
+var transactionSchema = recordSchema{"TransactionMetadata", transactionKey{}, transactionValue{}, 1}
 
 func decodeTransaction(_ record.Batch, r *record.Record) (string, any) {
 	if len(r.Key) < 2 || binary.BigEndian.Uint16(r.Key) != 0 {
-		return "unknown", undecoded{Error: "a key of no kind that __transaction_state is known to have; the record is kept as it is", Key: r.Key, Value: r.Value}
+		return "unknown", undecoded{"unknown key type in __transaction_state", r.Key, r.Value}
 	}
-	name, shown, err := transactionRecord.show(r.Key, r.Value)
-	if err != nil {
-		return name, undecoded{err.Error(), r.Key, r.Value}
-	}
-	if value, ok := shown[len(shown)-1].value.(object); ok {
-		for i, m := range value {
-			if state, ok := m.value.(int64); ok && m.name == "transactionStatus" && state >= 0 && int(state) < len(transactionStates) {
-				value[i].value = transactionStates[state]
-			}
-		}
-	}
-	return name, shown
+	return transactionSchema.name, transactionSchema.describe(r)
 }
 
-// decodeKeptGroup shows a record of a group that is not classic.
+// decodeKeptGroup describes a record of a group that is not classic.
 func decodeKeptGroup(typ int16, r *record.Record) (string, any) {
-	kind, ok := keptGroupRecords[typ]
+	schema, ok := groupSchemas[typ]
 	if !ok {
-		return "unknown", undecoded{Error: fmt.Sprintf("a key of type %d, which this version does not know; the record is kept as it is", typ), Key: r.Key, Value: r.Value}
+		return "unknown", undecoded{fmt.Sprintf("unknown key type %d", typ), r.Key, r.Value}
 	}
-	name, shown, err := kind.show(r.Key, r.Value)
-	if err != nil {
-		return name, undecoded{err.Error(), r.Key, r.Value}
-	}
-	return name, shown
+	return schema.name, schema.describe(r)
 }
 
-// show decodes key and value; of a tombstone the value is null.
-func (k keptRecord) show(key, value []byte) (string, object, error) {
-	r := schemaReader{b: key[2:]}
-	shown := object{{"key", r.structure(k.key)}}
-	if r.bad != "" || len(r.b) > 0 {
-		return k.name, nil, fmt.Errorf("key of %s ends at %s, %d bytes are left over", k.name, r.bad, len(r.b))
+// describe returns the decoded key and value, or an undecoded with the error. A tombstone has a null value.
+func (s recordSchema) describe(r *record.Record) any {
+	key, err := decodeAs(s.key, codec.DecodeLegacy, r.Key[2:], 0)
+	switch {
+	case err != nil:
+		return undecoded{fmt.Sprintf("key of %s: %v", s.name, err), r.Key, r.Value}
+	case r.Value == nil:
+		return object{{"key", key}, {"value", nil}}
+	case len(r.Value) < 2:
+		return undecoded{"value of " + s.name + " has no version", r.Key, r.Value}
 	}
-	if value == nil {
-		return k.name, append(shown, member{"value", nil}), nil
+	version, decode := int16(binary.BigEndian.Uint16(r.Value)), codec.Decode
+	switch {
+	case s.value == nil:
+		return object{{"key", key}, {"version", version}, {"undecoded", r.Value}}
+	case version < 0 || version > s.version:
+		return undecoded{fmt.Sprintf("%s has unknown version %d", s.name, version), r.Key, r.Value}
+	case version < s.version:
+		decode = codec.DecodeLegacy
 	}
-	r = schemaReader{b: value}
-	version := int16(r.number(2, "version"))
-	shown = append(shown, member{"version", version})
-	if k.versions < 0 {
-		return k.name, append(shown, member{"undecoded", value}), nil
+	value, err := decodeAs(s.value, decode, r.Value[2:], version)
+	if err != nil {
+		return undecoded{fmt.Sprintf("%s version %d: %v", s.name, version, err), r.Key, r.Value}
 	}
-	if r.bad != "" || version < 0 || version > k.versions {
-		return k.name, nil, fmt.Errorf("%s of version %d, known are 0 to %d; the record is kept as it is", k.name, version, k.versions)
+	return object{{"key", key}, {"version", version}, {"value", value}}
+}
+
+// decodeAs decodes all of data into a new struct of the type of zero.
+func decodeAs(zero any, decode func([]byte, any, int16) ([]byte, error), data []byte, version int16) (any, error) {
+	value := reflect.New(reflect.TypeOf(zero)).Interface()
+	rest, err := decode(data, value, version)
+	if err == nil && len(rest) > 0 {
+		err = fmt.Errorf("%d bytes left over", len(rest))
 	}
-	r.flexible = version >= k.flexible
-	decoded := r.structure(k.value)
-	if r.bad != "" || len(r.b) > 0 {
-		return k.name, nil, fmt.Errorf("%s of version %d: bad %s, %d bytes left over", k.name, version, r.bad, len(r.b))
-	}
-	return k.name, append(shown, member{"value", decoded}), nil
+	return value, err
 }

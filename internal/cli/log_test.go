@@ -226,7 +226,7 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 	if r.status != 0 {
 		t.Errorf("%+v", r)
 	}
-	for _, words := range []string{"type 99, which this version does not know; the record is kept", "version 7, known are 0 to 0", "key of ConsumerGroupMetadata ends", "bad instanceId", `ShareGroupMemberMetadata {"key":{"groupId":"g","memberId":"m"}`} {
+	for _, words := range []string{"unknown key type 99", "unknown version 7", "key of ConsumerGroupMetadata: malformed", "malformed record: InstanceID", `ShareGroupMemberMetadata {"key":{"groupId":"g","memberId":"m"}`} {
 		if !strings.Contains(r.out, words) {
 			t.Errorf("no %q in\n%s", words, r.out)
 		}

@@ -83,3 +83,7 @@ func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
 }
 
 func (n *node) memory() memoryBudgets { return newMemoryBudgets(n.config, memoryLimit()) }
+
+// producerMemory is the part of the memory limit, in bytes, for which one producer state is allowed by default. A state
+// takes about 300 bytes.
+const producerMemory = 4 << 10

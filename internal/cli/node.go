@@ -337,7 +337,12 @@ func (n *node) startBroker() error {
 	n.replicas = replica.New(replica.Options{
 		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(), Logger: n.logger,
 		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
-			return broker.TopicConfig(image, n.config, n.id, topic)
+			c := broker.TopicConfig(image, n.config, n.id, topic)
+			if fit := memoryLimit() / producerMemory; c.Log.MaxProducers > fit &&
+				!broker.Settings(image, n.config, n.id).IsSet("producer.id.max.count") {
+				c.Log.MaxProducers = fit
+			}
+			return c
 		},
 		Rates:         func(image *metadata.Image) replica.Rates { return broker.ReplicationRates(image, n.config, n.id) },
 		MoveThreads:   n.config.Int("num.replica.alter.log.dirs.threads"),

@@ -1,12 +1,15 @@
 package group
 
 import (
-	"bytes"
 	"cmp"
+	"encoding/binary"
 	"math"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Record types of consumer groups (KIP-848).
@@ -28,8 +31,8 @@ type ConsumerGroupRecord struct {
 
 // A ConsumerGroupValue is the epoch of a group, and what the topics its members subscribe to looked like then.
 type ConsumerGroupValue struct {
-	Epoch        int32
-	MetadataHash int64 // 0: of no topic, or written before 4.1
+	Epoch        int32 `json:"epoch"`
+	MetadataHash int64 `json:"metadataHash,omitzero" kafka:"tag=0"` // 0: of no topic, or written before 4.1
 }
 
 // A ConsumerPartitionsRecord is what versions up to 4.0 remembered of topics. Its value is not read, and only its
@@ -47,27 +50,27 @@ type ConsumerMemberRecord struct {
 
 // A ConsumerMemberValue is what a member subscribes to, and who it is.
 type ConsumerMemberValue struct {
-	InstanceID         *string
-	RackID             *string
-	ClientID           string
-	ClientHost         string
-	Topics             []string // sorted, without repeats
-	Regex              *string  // nil or "": none
-	RebalanceTimeoutMs int32
-	Assignor           *string
-	Classic            *ClassicMember // nil: it speaks the consumer protocol
+	InstanceID         *string        `json:"instanceId"`
+	RackID             *string        `json:"rackId"`
+	ClientID           string         `json:"clientId"`
+	ClientHost         string         `json:"clientHost"`
+	Topics             []string       `json:"subscribedTopicNames"` // sorted, without repeats
+	Regex              *string        `json:"subscribedTopicRegex"` // nil or "": none
+	RebalanceTimeoutMs int32          `json:"rebalanceTimeoutMs"`
+	Assignor           *string        `json:"serverAssignor"`
+	Classic            *ClassicMember `json:"classicMemberMetadata" kafka:"tag=0"` // nil: it speaks the consumer protocol
 }
 
 // A ClassicMember is what a member of a consumer group that speaks the classic protocol has said beside.
 type ClassicMember struct {
-	SessionTimeoutMs int32
-	Protocols        []ClassicProtocol
+	SessionTimeoutMs int32             `json:"sessionTimeoutMs"`
+	Protocols        []ClassicProtocol `json:"supportedProtocols"`
 }
 
 // A ClassicProtocol is one of its assignors with the subscription that it goes with.
 type ClassicProtocol struct {
-	Name     string
-	Metadata []byte
+	Name     string `json:"name"`
+	Metadata []byte `json:"metadata"`
 }
 
 // A ConsumerTargetRecord sets, or with a nil Value removes, the epoch of a group's target assignment.
@@ -78,8 +81,8 @@ type ConsumerTargetRecord struct {
 
 // A ConsumerTargetValue says for which group epoch the target was worked out, and when.
 type ConsumerTargetValue struct {
-	Epoch     int32
-	Timestamp int64 // milliseconds; 0: not known, and then the next one need not wait
+	Epoch     int32 `json:"assignmentEpoch"`
+	Timestamp int64 `json:"assignmentTimestamp,omitzero" kafka:"tag=0"` // milliseconds; 0: not known, and then the next one need not wait
 }
 
 // A ConsumerTargetMemberRecord sets, or with a nil Value removes, what one member is to get.
@@ -89,7 +92,9 @@ type ConsumerTargetMemberRecord struct {
 }
 
 // A ConsumerTargetMemberValue is the partitions of one member in the target assignment.
-type ConsumerTargetMemberValue struct{ Partitions []TopicPartitions }
+type ConsumerTargetMemberValue struct {
+	Partitions []TopicPartitions `json:"topicPartitions"`
+}
 
 // A ConsumerCurrentRecord sets, or with a nil Value removes, what one member has.
 type ConsumerCurrentRecord struct {
@@ -99,9 +104,11 @@ type ConsumerCurrentRecord struct {
 
 // A ConsumerCurrentValue is what one member has, and how far it is on its way to the target.
 type ConsumerCurrentValue struct {
-	Epoch, PreviousEpoch int32
-	State                int8
-	Assigned, Revoking   []TopicPartitions
+	Epoch         int32             `json:"memberEpoch"`
+	PreviousEpoch int32             `json:"previousMemberEpoch"`
+	State         int8              `json:"state"`
+	Assigned      []TopicPartitions `json:"assignedPartitions"`
+	Revoking      []TopicPartitions `json:"partitionsPendingRevocation"`
 }
 
 // States of a member's assignment, as they are written.
@@ -119,9 +126,9 @@ func (v *ConsumerCurrentValue) known() bool {
 // TopicPartitions are partitions of one topic, sorted. Epochs, unless nil, are as many: in which epoch of the member
 // each was assigned to it.
 type TopicPartitions struct {
-	TopicID    [16]byte
-	Partitions []int32
-	Epochs     []int32
+	TopicID    kafka.UUID `json:"topicId"`
+	Partitions []int32    `json:"partitions"`
+	Epochs     []int32    `json:"assignmentEpochs,omitzero" kafka:"tag=0,nullable"`
 }
 
 // A ConsumerRegexRecord sets, or with a nil Value removes, the topics that a regular expression of a group matched.
@@ -132,9 +139,9 @@ type ConsumerRegexRecord struct {
 
 // A ConsumerRegexValue is the topics that matched.
 type ConsumerRegexValue struct {
-	Topics    []string // sorted
-	Version   int64    // offset of the metadata image
-	Timestamp int64    // milliseconds
+	Topics    []string `json:"topics"`    // sorted
+	Version   int64    `json:"version"`   // offset of the metadata image
+	Timestamp int64    `json:"timestamp"` // milliseconds
 }
 
 func appendConsumerKey(w *recordWriter, typ int16, parts ...string) {
@@ -149,13 +156,7 @@ func (c *ConsumerGroupRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerGroupRecord) appendValue(w *recordWriter) (tombstone bool) {
-	if c.Value == nil {
-		return true
-	}
-	w.beginFlexible()
-	w.int32(c.Value.Epoch)
-	w.taggedInt64(c.Value.MetadataHash)
-	return false
+	return appendConsumerValue(w, c.Value)
 }
 
 func (c *ConsumerPartitionsRecord) appendKey(w *recordWriter) {
@@ -169,34 +170,16 @@ func (c *ConsumerMemberRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerMemberRecord) appendValue(w *recordWriter) (tombstone bool) {
-	v := c.Value
-	if v == nil {
-		return true
+	if v := c.Value; v != nil { // the encoding allows longer strings, but Kafka could not read the record
+		texts := append([]string{deref(v.InstanceID), deref(v.RackID), v.ClientID, deref(v.Regex), deref(v.Assignor)}, v.Topics...)
+		if v.Classic != nil {
+			for _, p := range v.Classic.Protocols {
+				texts = append(texts, p.Name)
+			}
+		}
+		w.tooLong = slices.ContainsFunc(texts, func(s string) bool { return len(s) > math.MaxInt16 })
 	}
-	w.beginFlexible()
-	w.nullableString(v.InstanceID)
-	w.nullableString(v.RackID)
-	w.string(v.ClientID)
-	w.string(v.ClientHost)
-	w.strings(v.Topics)
-	w.nullableString(v.Regex)
-	w.int32(v.RebalanceTimeoutMs)
-	w.nullableString(v.Assignor)
-	if v.Classic == nil {
-		w.onlyTag(recordWriter{buf: []byte{0}}) // Kafka spells out a struct that is not there
-		return false
-	}
-	body := recordWriter{flexible: true, buf: []byte{1}}
-	body.int32(v.Classic.SessionTimeoutMs)
-	body.arrayLen(len(v.Classic.Protocols))
-	for _, p := range v.Classic.Protocols {
-		body.string(p.Name)
-		body.bytes(p.Metadata)
-		body.noTags()
-	}
-	body.noTags()
-	w.onlyTag(body)
-	return false
+	return appendConsumerValue(w, c.Value)
 }
 
 func (c *ConsumerTargetRecord) appendKey(w *recordWriter) {
@@ -204,13 +187,7 @@ func (c *ConsumerTargetRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerTargetRecord) appendValue(w *recordWriter) (tombstone bool) {
-	if c.Value == nil {
-		return true
-	}
-	w.beginFlexible()
-	w.int32(c.Value.Epoch)
-	w.taggedInt64(c.Value.Timestamp)
-	return false
+	return appendConsumerValue(w, c.Value)
 }
 
 func (c *ConsumerTargetMemberRecord) appendKey(w *recordWriter) {
@@ -218,13 +195,7 @@ func (c *ConsumerTargetMemberRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerTargetMemberRecord) appendValue(w *recordWriter) (tombstone bool) {
-	if c.Value == nil {
-		return true
-	}
-	w.beginFlexible()
-	w.topicPartitions(c.Value.Partitions)
-	w.noTags()
-	return false
+	return appendConsumerValue(w, c.Value)
 }
 
 func (c *ConsumerCurrentRecord) appendKey(w *recordWriter) {
@@ -232,18 +203,7 @@ func (c *ConsumerCurrentRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerCurrentRecord) appendValue(w *recordWriter) (tombstone bool) {
-	v := c.Value
-	if v == nil {
-		return true
-	}
-	w.beginFlexible()
-	w.int32(v.Epoch)
-	w.int32(v.PreviousEpoch)
-	w.buf = append(w.buf, byte(v.State))
-	w.topicPartitions(v.Assigned)
-	w.topicPartitions(v.Revoking)
-	w.noTags()
-	return false
+	return appendConsumerValue(w, c.Value)
 }
 
 func (c *ConsumerRegexRecord) appendKey(w *recordWriter) {
@@ -251,236 +211,89 @@ func (c *ConsumerRegexRecord) appendKey(w *recordWriter) {
 }
 
 func (c *ConsumerRegexRecord) appendValue(w *recordWriter) (tombstone bool) {
-	v := c.Value
-	if v == nil {
-		return true
+	return appendConsumerValue(w, c.Value)
+}
+
+// appendConsumerValue appends value in version 0, the only version of all consumer group records.
+func appendConsumerValue[V any](w *recordWriter, value *V) (tombstone bool) {
+	if value != nil {
+		w.int16(0)
+		w.buf = codec.Append(w.buf, value, 0)
 	}
-	w.beginFlexible()
-	w.strings(v.Topics)
-	w.int64(v.Version)
-	w.int64(v.Timestamp)
-	w.noTags()
-	return false
+	return value == nil
 }
 
-// beginFlexible begins a value of version 0 in the flexible encoding, which all of consumer groups have.
-func (w *recordWriter) beginFlexible() {
-	w.int16(0)
-	w.flexible = true
-}
-
-func (w *recordWriter) strings(list []string) {
-	w.arrayLen(len(list))
-	for _, s := range list {
-		w.string(s)
+// decodeConsumerValue returns nil for a tombstone.
+func decodeConsumerValue[V any](typ int16, data []byte) (*V, error) {
+	if data == nil {
+		return nil, nil
 	}
-}
-
-// onlyTag ends a struct with one tagged field, of tag 0.
-func (w *recordWriter) onlyTag(body recordWriter) {
-	w.tooLong = w.tooLong || body.tooLong
-	w.buf = kbin.AppendUvarint(append(w.buf, 1, 0), uint32(len(body.buf)))
-	w.buf = append(w.buf, body.buf...)
-}
-
-// taggedInt64 ends a struct with tag 0, left out at its default 0.
-func (w *recordWriter) taggedInt64(i int64) {
-	if i == 0 {
-		w.noTags()
-		return
+	if len(data) < 2 {
+		return nil, &CorruptRecordError{Type: typ, Version: -1, Reason: "value is shorter than its version"}
 	}
-	var body recordWriter
-	body.int64(i)
-	w.onlyTag(body)
-}
-
-func (w *recordWriter) topicPartitions(topics []TopicPartitions) {
-	w.arrayLen(len(topics))
-	for _, t := range topics {
-		w.buf = append(w.buf, t.TopicID[:]...)
-		w.int32s(t.Partitions)
-		if t.Epochs == nil {
-			w.noTags()
-			continue
-		}
-		body := recordWriter{flexible: true}
-		body.int32s(t.Epochs)
-		w.onlyTag(body)
+	if version := int16(binary.BigEndian.Uint16(data)); version != 0 {
+		return nil, &CorruptRecordError{Type: typ, Version: version, Reason: "unknown version"}
 	}
-}
-
-func (w *recordWriter) int32s(list []int32) {
-	w.arrayLen(len(list))
-	for _, i := range list {
-		w.int32(i)
+	value := new(V)
+	if _, err := codec.Decode(data[2:], value, 0); err != nil {
+		return nil, &CorruptRecordError{Type: typ, Reason: err.Error()}
 	}
+	return value, nil
 }
 
-// decodeConsumerRecord reads a record of a consumer group; r stands behind the type in the key. done is false for
-// another type.
-func decodeConsumerRecord(typ int16, r *kbin.Reader, value []byte) (rec Record, done bool, err error) {
-	group := func() string { return r.String() }
-	v := &valueReader{typ: typ, present: value != nil}
-	v.Src = value
+// decodeConsumerRecord decodes a consumer group record; key is positioned after the type. done is false for any other
+// type. Empty lists become nil, as in the records that the coordinator builds.
+func decodeConsumerRecord(typ int16, key *kbin.Reader, data []byte) (rec Record, done bool, err error) {
 	switch typ {
 	case recordTypeConsumerMetadata:
-		c := &ConsumerGroupRecord{Group: group()}
-		if v.begin() {
-			c.Value = &ConsumerGroupValue{Epoch: v.Int32()}
-			v.tags(func(body *kbin.Reader) { c.Value.MetadataHash = body.Int64() })
-		}
-		rec = c
+		v, err := decodeConsumerValue[ConsumerGroupValue](typ, data)
+		return &ConsumerGroupRecord{key.String(), v}, true, err
 	case recordTypeConsumerPartitionMetadata:
-		rec = &ConsumerPartitionsRecord{Group: group(), Present: value != nil}
-		return rec, true, nil
+		return &ConsumerPartitionsRecord{Group: key.String(), Present: data != nil}, true, nil
 	case recordTypeConsumerMember:
-		c := &ConsumerMemberRecord{Group: group(), Member: r.String()}
-		if v.begin() {
-			c.Value = v.member()
+		v, err := decodeConsumerValue[ConsumerMemberValue](typ, data)
+		if v != nil && len(v.Topics) == 0 {
+			v.Topics = nil
 		}
-		rec = c
+		return &ConsumerMemberRecord{key.String(), key.String(), v}, true, err
 	case recordTypeConsumerTarget:
-		c := &ConsumerTargetRecord{Group: group()}
-		if v.begin() {
-			c.Value = &ConsumerTargetValue{Epoch: v.Int32()}
-			v.tags(func(body *kbin.Reader) { c.Value.Timestamp = body.Int64() })
-		}
-		rec = c
+		v, err := decodeConsumerValue[ConsumerTargetValue](typ, data)
+		return &ConsumerTargetRecord{key.String(), v}, true, err
 	case recordTypeConsumerTargetMember:
-		c := &ConsumerTargetMemberRecord{Group: group(), Member: r.String()}
-		if v.begin() {
-			c.Value = &ConsumerTargetMemberValue{Partitions: v.topicPartitions()}
-			v.tags(nil)
+		v, err := decodeConsumerValue[ConsumerTargetMemberValue](typ, data)
+		if v != nil {
+			v.Partitions = normalizeAssignment(v.Partitions)
 		}
-		rec = c
+		return &ConsumerTargetMemberRecord{key.String(), key.String(), v}, true, err
 	case recordTypeConsumerCurrent:
-		c := &ConsumerCurrentRecord{Group: group(), Member: r.String()}
-		if v.begin() {
-			c.Value = &ConsumerCurrentValue{Epoch: v.Int32(), PreviousEpoch: v.Int32(), State: v.Int8(), Assigned: v.topicPartitions(), Revoking: v.topicPartitions()}
-			v.tags(nil)
+		v, err := decodeConsumerValue[ConsumerCurrentValue](typ, data)
+		if v != nil {
+			v.Assigned, v.Revoking = normalizeAssignment(v.Assigned), normalizeAssignment(v.Revoking)
 		}
-		rec = c
+		return &ConsumerCurrentRecord{key.String(), key.String(), v}, true, err
 	case recordTypeConsumerRegex:
-		c := &ConsumerRegexRecord{Group: group(), Regex: r.String()}
-		if v.begin() {
-			c.Value = &ConsumerRegexValue{Topics: v.strings(), Version: v.Int64(), Timestamp: v.Int64()}
-			v.tags(nil)
+		v, err := decodeConsumerValue[ConsumerRegexValue](typ, data)
+		if v != nil && len(v.Topics) == 0 {
+			v.Topics = nil
 		}
-		rec = c
-	default:
-		return nil, false, nil
+		return &ConsumerRegexRecord{key.String(), key.String(), v}, true, err
 	}
-	return rec, true, v.err()
+	return nil, false, nil
 }
 
-// A valueReader reads a value of version 0 in the flexible encoding.
-type valueReader struct {
-	kbin.Reader
-	typ     int16
-	present bool
-	version int16
-	bad     string
-}
-
-// begin says whether there is a value to read.
-func (v *valueReader) begin() bool {
-	v.version = -1
-	if !v.present {
-		return false
-	}
-	version := v.Int16()
-	if !v.Ok() {
-		v.bad = "value is shorter than its version"
-		return false
-	}
-	if v.version = version; version != 0 {
-		v.bad = "unknown version"
-		return false
-	}
-	return true
-}
-
-func (v *valueReader) err() error {
-	if v.bad == "" && v.present && !v.Ok() {
-		v.bad = "value ends early"
-	}
-	if v.bad == "" {
+// normalizeAssignment sorts topics by id and their partitions by index, and drops epochs that do not match them.
+func normalizeAssignment(topics []TopicPartitions) []TopicPartitions {
+	if len(topics) == 0 {
 		return nil
 	}
-	return &CorruptRecordError{Type: v.typ, Version: v.version, Reason: v.bad}
-}
-
-// tags walks the tagged fields at the end; known, unless nil, is for tag 0.
-func (v *valueReader) tags(known func(body *kbin.Reader)) { readTagZero(&v.Reader, known) }
-
-func readTagZero(r *kbin.Reader, known func(body *kbin.Reader)) {
-	readTags(r, func(tag uint32, body *kbin.Reader) {
-		if tag == 0 && known != nil {
-			known(body)
+	for i := range topics {
+		if len(topics[i].Epochs) != len(topics[i].Partitions) {
+			topics[i].Epochs = nil
 		}
-	})
-}
-
-func (v *valueReader) strings() []string {
-	var list []string
-	for n := v.CompactArrayLen(); n > 0 && v.Ok(); n-- {
-		list = append(list, v.CompactString())
+		topics[i].sort()
 	}
-	return list
-}
-
-func (v *valueReader) member() *ConsumerMemberValue {
-	m := &ConsumerMemberValue{
-		InstanceID: v.CompactNullableString(), RackID: v.CompactNullableString(),
-		ClientID: v.CompactString(), ClientHost: v.CompactString(),
-		Topics: v.strings(), Regex: v.CompactNullableString(), RebalanceTimeoutMs: v.Int32(), Assignor: v.CompactNullableString(),
-	}
-	v.tags(func(body *kbin.Reader) {
-		if body.Uvarint() == 0 {
-			return
-		}
-		classic := &ClassicMember{SessionTimeoutMs: body.Int32()}
-		for n := body.CompactArrayLen(); n > 0 && body.Ok(); n-- {
-			p := ClassicProtocol{Name: body.CompactString(), Metadata: append([]byte{}, body.CompactBytes()...)}
-			readTagZero(body, nil)
-			classic.Protocols = append(classic.Protocols, p)
-		}
-		readTagZero(body, nil)
-		m.Classic = classic
-	})
-	return m
-}
-
-// topicPartitions gives topics in the order of their ids, and partitions in theirs.
-func (v *valueReader) topicPartitions() []TopicPartitions {
-	var topics []TopicPartitions
-	for n := v.CompactArrayLen(); n > 0 && v.Ok(); n-- {
-		t := TopicPartitions{TopicID: v.Uuid(), Partitions: readInt32s(&v.Reader)}
-		v.tags(func(body *kbin.Reader) {
-			if epochs := readInt32s(body); len(epochs) == len(t.Partitions) {
-				t.Epochs = epochs
-			}
-		})
-		t.sort()
-		topics = append(topics, t)
-	}
-	slices.SortStableFunc(topics, func(a, b TopicPartitions) int { return bytes.Compare(a.TopicID[:], b.TopicID[:]) })
+	slices.SortStableFunc(topics, func(a, b TopicPartitions) int { return a.TopicID.Compare(b.TopicID) })
 	return topics
-}
-
-func readInt32s(r *kbin.Reader) []int32 {
-	n := r.CompactArrayLen()
-	if n < 0 || int64(n)*4 > int64(len(r.Src)) {
-		if n > 0 {
-			r.Span(math.MaxInt32) // more than there is
-		}
-		return nil
-	}
-	list := make([]int32, n)
-	for i := range list {
-		list[i] = r.Int32()
-	}
-	return list
 }
 
 func (t *TopicPartitions) sort() {

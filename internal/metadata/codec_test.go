@@ -7,10 +7,12 @@ import (
 	"errors"
 	"reflect"
 	"runtime"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/kafka"
 )
 
@@ -102,62 +104,47 @@ func TestM001_worked_examples(t *testing.T) {
 	}
 }
 
-// drawValue fills a field with random content.
-func drawValue(t *rapid.T, v reflect.Value, f *fieldPlan) {
-	switch f.kind {
-	case kindBool:
-		v.SetBool(rapid.Bool().Draw(t, f.name))
-	case kindInt8:
-		v.SetInt(int64(rapid.Int8().Draw(t, f.name)))
-	case kindInt16:
-		v.SetInt(int64(rapid.Int16().Draw(t, f.name)))
-	case kindUint16:
-		v.SetUint(uint64(rapid.Uint16().Draw(t, f.name)))
-	case kindInt32:
-		v.SetInt(int64(rapid.Int32().Draw(t, f.name)))
-	case kindInt64:
-		v.SetInt(rapid.Int64().Draw(t, f.name))
-	case kindFloat64:
-		v.SetFloat(rapid.Float64().Draw(t, f.name))
-	case kindString:
-		v.SetString(rapid.String().Draw(t, f.name))
-	case kindNullableString:
-		if rapid.Bool().Draw(t, f.name+" set") {
-			v.Set(reflect.ValueOf(new(rapid.String().Draw(t, f.name))))
+// drawValue fills v with random content. options is the field's kafka tag.
+func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
+	switch {
+	case v.Type() == reflect.TypeFor[codec.Tags]():
+		if rapid.Bool().Draw(t, "unknown tag") {
+			v.Set(reflect.ValueOf(codec.Tags{{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)}}))
 		}
-	case kindBytes:
-		v.SetBytes(append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, f.name)...))
-	case kindUUID:
-		v.Set(reflect.ValueOf(kafka.UUID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, f.name))))
-	case kindArray:
-		if f.nullable && rapid.Bool().Draw(t, f.name+" null") {
-			return
+	case v.Kind() == reflect.Bool:
+		v.SetBool(rapid.Bool().Draw(t, "bool"))
+	case v.CanInt():
+		v.SetInt(rapid.Int64().Draw(t, "int"))
+	case v.CanUint():
+		v.SetUint(rapid.Uint64().Draw(t, "uint"))
+	case v.CanFloat():
+		v.SetFloat(rapid.Float64().Draw(t, "float"))
+	case v.Kind() == reflect.String:
+		v.SetString(rapid.String().Draw(t, "string"))
+	case v.Kind() == reflect.Pointer:
+		v.Set(reflect.ValueOf(rapid.Ptr(rapid.String(), true).Draw(t, "nullable string")))
+	case v.Kind() == reflect.Struct:
+		// Decoding a minimal encoding sets the defaults of the fields that this version lacks.
+		if _, err := codec.Decode(codec.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(), version); err != nil {
+			t.Fatal(err)
 		}
-		n := rapid.IntRange(0, 3).Draw(t, f.name+" count")
-		if n == 0 && !f.nullable && f.tag >= 0 {
-			return // a tagged array that may not be null comes back as nil
-		}
-		v.Set(reflect.MakeSlice(v.Type(), n, n))
-		for i := range n {
-			drawValue(t, v.Index(i), f.elem)
-		}
-	default:
-		drawStruct(t, v, f.sub, 99)
-	}
-}
-
-func drawStruct(t *rapid.T, v reflect.Value, p *structPlan, version int16) {
-	for _, fields := range [][]fieldPlan{p.fields, p.tagged} {
-		for i := range fields {
-			f := &fields[i]
-			v.Field(f.index).Set(f.def)
-			if version >= f.since {
-				drawValue(t, v.Field(f.index), f)
+		for field, value := range v.Fields() {
+			if _, since, ok := strings.Cut(field.Tag.Get("kafka"), "since="); !ok || int16(since[0]-'0') <= version {
+				drawValue(t, value, field.Tag.Get("kafka"), version)
 			}
 		}
-	}
-	if rapid.Bool().Draw(t, "unknown tag") {
-		v.Field(p.unknown).Set(reflect.ValueOf(Tags{{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)}}))
+	case v.Kind() == reflect.Slice:
+		n, nullable := rapid.IntRange(0, 3).Draw(t, "count"), strings.Contains(options, "nullable")
+		// An empty tagged array that is not nullable is omitted and decodes as nil.
+		if nullable && rapid.Bool().Draw(t, "null") || n == 0 && !nullable && strings.Contains(options, "tag=") {
+			return
+		}
+		v.Set(reflect.MakeSlice(v.Type(), n, n))
+		fallthrough
+	default:
+		for i := range v.Len() {
+			drawValue(t, v.Index(i), "", version)
+		}
 	}
 }
 
@@ -178,7 +165,7 @@ func TestM002_random_round_trip(t *testing.T) {
 		s := schemas[rapid.SampledFrom(keys).Draw(t, "kind")]
 		version := rapid.Int16Range(0, s.maxVersion).Draw(t, "version")
 		p := reflect.New(s.typ)
-		drawStruct(t, p.Elem(), s.plan, version)
+		drawValue(t, p.Elem(), "", version)
 		rec := p.Interface().(Record)
 		b, err := AppendRecord(nil, rec, version)
 		if err != nil {
@@ -210,8 +197,8 @@ func TestM002_typed_errors(t *testing.T) {
 		{"key 65536+2", append(binary.AppendUvarint([]byte{1}, 65538), good[2:]...), new(*UnknownRecordError)},
 		{"version 1", append([]byte{1, 2, 1}, good[3:]...), new(*RecordVersionError)},
 		{"trailing byte", append(bytes.Clone(good), 0), new(*TrailingBytesError)},
-		{"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...), new(*MalformedError)},
-		{"empty", nil, new(*MalformedError)},
+		{"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...), new(*codec.MalformedError)},
+		{"empty", nil, new(*codec.MalformedError)},
 	} {
 		_, _, err := DecodeRecord(c.b)
 		if !errors.As(err, c.kind) {
@@ -220,7 +207,7 @@ func TestM002_typed_errors(t *testing.T) {
 	}
 	tagged := append(bytes.Clone(good[:len(good)-1]), 1, 7, 2, 0xaa, 0xbb)
 	rec, _, err := DecodeRecord(tagged)
-	if err != nil || !reflect.DeepEqual(rec.(*TopicRecord).Unknown, Tags{{7, []byte{0xaa, 0xbb}}}) {
+	if err != nil || !reflect.DeepEqual(rec.(*TopicRecord).Unknown, codec.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
 		t.Errorf("%+v %v", rec, err)
 	}
 	if _, err := AppendRecord(nil, &TopicRecord{}, 1); !errors.As(err, new(*RecordVersionError)) {
@@ -229,7 +216,7 @@ func TestM002_typed_errors(t *testing.T) {
 	if _, err := DecodeControl(7, nil); !errors.As(err, new(*UnknownControlTypeError)) {
 		t.Error(err)
 	}
-	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: Tags{{9, []byte("raft")}}})
+	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: codec.Tags{{Number: 9, Value: []byte("raft")}}})
 	control, err := DecodeControl(ControlLeaderChange, body)
 	if err != nil || !bytes.Equal(AppendControl(nil, control), body) {
 		t.Errorf("a foreign tag did not survive: %+v %v", control, err)
@@ -253,7 +240,7 @@ func FuzzDecodeRecord(f *testing.F) {
 	for _, rec := range []Record{
 		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{}},
 		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []kafka.UUID{{1}}},
-		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: Tags{{77, []byte("x")}}},
+		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: codec.Tags{{Number: 77, Value: []byte("x")}}},
 	} {
 		b, err := AppendRecord(nil, rec, schemas[rec.RecordKey()].maxVersion)
 		if err != nil {

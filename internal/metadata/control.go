@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/kafka"
 )
 
@@ -30,7 +31,7 @@ type ControlRecord interface {
 type Voter struct {
 	VoterID          int32
 	VoterDirectoryID kafka.UUID `kafka:"since=1"`
-	Unknown          Tags
+	Unknown          codec.Tags
 }
 
 // LeaderChange opens a leader's epoch.
@@ -39,7 +40,7 @@ type LeaderChange struct {
 	LeaderID       int32
 	Voters         []Voter
 	GrantingVoters []Voter
-	Unknown        Tags
+	Unknown        codec.Tags
 }
 
 // SnapshotHeader opens a snapshot.
@@ -47,20 +48,20 @@ type SnapshotHeader struct {
 	Version int16
 	// LastContainedLogTimestamp is the append time of the last contained record, in ms.
 	LastContainedLogTimestamp int64
-	Unknown                   Tags
+	Unknown                   codec.Tags
 }
 
 // SnapshotFooter closes a snapshot; a file without it is not one.
 type SnapshotFooter struct {
 	Version int16
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // KRaftVersion finalizes kraft.version.
 type KRaftVersion struct {
 	Version      int16
 	KRaftVersion int16
-	Unknown      Tags
+	Unknown      codec.Tags
 }
 
 // VoterEndpoint is one address of a voter.
@@ -68,14 +69,14 @@ type VoterEndpoint struct {
 	Name    string
 	Host    string
 	Port    uint16
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // VersionRange is a range of kraft.version.
 type VersionRange struct {
 	Min     int16
 	Max     int16
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // VotersEntry is one voter with all that the others need to know of it.
@@ -84,14 +85,14 @@ type VotersEntry struct {
 	VoterDirectoryID    kafka.UUID
 	Endpoints           []VoterEndpoint
 	KRaftVersionFeature VersionRange
-	Unknown             Tags
+	Unknown             codec.Tags
 }
 
 // Voters is the whole voter set.
 type Voters struct {
 	Version int16
 	Voters  []VotersEntry
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // ControlType implements ControlRecord.
@@ -108,7 +109,7 @@ var controlSchemas = func() map[ControlType]*schema {
 		max int16
 	}{{&LeaderChange{}, 1}, {&SnapshotHeader{}, 0}, {&SnapshotFooter{}, 0}, {&KRaftVersion{}, 0}, {&Voters{}, 0}} {
 		t := reflect.TypeOf(s.rec).Elem()
-		out[s.rec.ControlType()] = &schema{name: t.Name(), maxVersion: s.max, typ: t, plan: planOf(t)}
+		out[s.rec.ControlType()] = &schema{name: t.Name(), maxVersion: s.max, typ: t}
 	}
 	return out
 }()
@@ -128,7 +129,7 @@ func ControlKey(t ControlType) []byte {
 // ParseControlKey reads the key of a control record. Versions above 0 may be longer.
 func ParseControlKey(key []byte) (ControlType, error) {
 	if len(key) < 4 || int16(binary.BigEndian.Uint16(key)) < 0 {
-		return 0, &MalformedError{"control record key", len(key)}
+		return 0, &codec.MalformedError{What: "control record key", Offset: len(key)}
 	}
 	return ControlType(binary.BigEndian.Uint16(key[2:])), nil
 }
@@ -136,7 +137,7 @@ func ParseControlKey(key []byte) (ControlType, error) {
 // AppendControl appends the value of a control record, at the version that its Version field says.
 func AppendControl(dst []byte, rec ControlRecord) []byte {
 	v := reflect.ValueOf(rec).Elem()
-	return appendStruct(dst, controlSchemas[rec.ControlType()].plan, v, int16(v.FieldByName("Version").Int()))
+	return codec.Append(dst, rec, int16(v.FieldByName("Version").Int()))
 }
 
 // DecodeControl reads the value of a control record of type t. It keeps nothing of value.
@@ -146,20 +147,19 @@ func DecodeControl(t ControlType, value []byte) (ControlRecord, error) {
 		return nil, &UnknownControlTypeError{t}
 	}
 	if len(value) < 2 {
-		return nil, fmt.Errorf("%s: %w", s.name, &MalformedError{"Version", 0})
+		return nil, fmt.Errorf("%s: %w", s.name, &codec.MalformedError{What: "Version", Offset: 0})
 	}
 	version := int16(binary.BigEndian.Uint16(value))
 	if version < 0 || version > s.maxVersion {
 		return nil, &RecordVersionError{s.name, uint32(uint16(version)), s.maxVersion}
 	}
-	r := reader{b: value}
 	p := reflect.New(s.typ)
-	readStruct(&r, s.plan, p.Elem(), version)
-	if r.err != nil {
-		return nil, fmt.Errorf("%s: %w", s.name, r.err)
+	rest, err := codec.Decode(value, p.Interface(), version)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.name, err)
 	}
-	if r.left() > 0 {
-		return nil, &TrailingBytesError{s.name, r.left()}
+	if len(rest) > 0 {
+		return nil, &TrailingBytesError{s.name, len(rest)}
 	}
 	return p.Interface().(ControlRecord), nil
 }

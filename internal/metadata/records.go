@@ -8,8 +8,10 @@ package metadata
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"reflect"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/kafka"
 )
 
@@ -25,7 +27,7 @@ type Endpoint struct {
 	Host             string
 	Port             uint16
 	SecurityProtocol int16
-	Unknown          Tags
+	Unknown          codec.Tags
 }
 
 // FeatureRange is a feature with the levels a node can work with.
@@ -33,7 +35,7 @@ type FeatureRange struct {
 	Name                string
 	MinSupportedVersion int16
 	MaxSupportedVersion int16
-	Unknown             Tags
+	Unknown             codec.Tags
 }
 
 // RegisterBrokerRecord replaces the registration of a broker.
@@ -49,21 +51,21 @@ type RegisterBrokerRecord struct {
 	InControlledShutdown bool         `kafka:"since=1"`
 	LogDirs              []kafka.UUID `kafka:"since=3,tag=0"`
 	CordonedLogDirs      []kafka.UUID `kafka:"since=4,tag=1,nullable"`
-	Unknown              Tags
+	Unknown              codec.Tags
 }
 
 // UnregisterBrokerRecord removes a broker.
 type UnregisterBrokerRecord struct {
 	BrokerID    int32
 	BrokerEpoch int64
-	Unknown     Tags
+	Unknown     codec.Tags
 }
 
 // TopicRecord adds a topic without partitions.
 type TopicRecord struct {
 	Name    string
 	TopicID kafka.UUID
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // PartitionRecord adds or replaces a partition.
@@ -81,7 +83,7 @@ type PartitionRecord struct {
 	Directories            []kafka.UUID `kafka:"since=1"`
 	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=1,nullable"`
 	LastKnownELR           []int32      `kafka:"since=2,tag=2,nullable"`
-	Unknown                Tags
+	Unknown                codec.Tags
 }
 
 // ConfigRecord sets one configuration value, or removes it when Value is nil.
@@ -90,7 +92,7 @@ type ConfigRecord struct {
 	ResourceName string
 	Name         string
 	Value        *string
-	Unknown      Tags
+	Unknown      codec.Tags
 }
 
 // LeaderUnchanged is the Leader of a PartitionChangeRecord that sets none.
@@ -109,27 +111,27 @@ type PartitionChangeRecord struct {
 	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=6,nullable"`
 	LastKnownELR           []int32      `kafka:"since=2,tag=7,nullable"`
 	Directories            []kafka.UUID `kafka:"since=1,tag=8,nullable"`
-	Unknown                Tags
+	Unknown                codec.Tags
 }
 
 // FenceBrokerRecord fences a broker; not written since level 6.
 type FenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // UnfenceBrokerRecord unfences a broker; not written since level 6.
 type UnfenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // RemoveTopicRecord removes a topic with its partitions and settings.
 type RemoveTopicRecord struct {
 	TopicID kafka.UUID
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // DelegationTokenRecord adds or replaces a token.
@@ -141,7 +143,7 @@ type DelegationTokenRecord struct {
 	MaxTimestamp        int64
 	ExpirationTimestamp int64
 	TokenID             string
-	Unknown             Tags
+	Unknown             codec.Tags
 }
 
 // UserScramCredentialRecord adds or replaces a credential.
@@ -152,21 +154,21 @@ type UserScramCredentialRecord struct {
 	StoredKey  []byte
 	ServerKey  []byte
 	Iterations int32
-	Unknown    Tags
+	Unknown    codec.Tags
 }
 
 // FeatureLevelRecord finalizes a feature at a level; level 0 removes it.
 type FeatureLevelRecord struct {
 	Name         string
 	FeatureLevel int16
-	Unknown      Tags
+	Unknown      codec.Tags
 }
 
 // QuotaEntity is one part of the entity a quota is for; a nil name is the default entity.
 type QuotaEntity struct {
 	EntityType string
 	EntityName *string
-	Unknown    Tags
+	Unknown    codec.Tags
 }
 
 // ClientQuotaRecord sets or removes one quota of an entity.
@@ -175,7 +177,7 @@ type ClientQuotaRecord struct {
 	Key     string
 	Value   float64
 	Remove  bool
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // ProducerIDsRecord says that all producer ids below NextProducerID are given out.
@@ -183,7 +185,7 @@ type ProducerIDsRecord struct {
 	BrokerID       int32
 	BrokerEpoch    int64 `kafka:"default=-1"`
 	NextProducerID int64
-	Unknown        Tags
+	Unknown        codec.Tags
 }
 
 // BrokerRegistrationChangeRecord changes parts of a registration.
@@ -194,7 +196,7 @@ type BrokerRegistrationChangeRecord struct {
 	InControlledShutdown int8         `kafka:"since=1,tag=1"`
 	LogDirs              []kafka.UUID `kafka:"since=2,tag=2"`
 	CordonedLogDirs      []kafka.UUID `kafka:"since=3,tag=3,nullable"`
-	Unknown              Tags
+	Unknown              codec.Tags
 }
 
 // AccessControlEntryRecord adds an access rule.
@@ -207,50 +209,50 @@ type AccessControlEntryRecord struct {
 	Host           string
 	Operation      int8
 	PermissionType int8
-	Unknown        Tags
+	Unknown        codec.Tags
 }
 
 // RemoveAccessControlEntryRecord removes an access rule.
 type RemoveAccessControlEntryRecord struct {
 	ID      kafka.UUID
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // NoOpRecord changes nothing but the offset.
-type NoOpRecord struct{ Unknown Tags }
+type NoOpRecord struct{ Unknown codec.Tags }
 
 // ZkMigrationStateRecord is from the days of ZooKeeper; accepted and ignored.
 type ZkMigrationStateRecord struct {
 	ZkMigrationState int8
-	Unknown          Tags
+	Unknown          codec.Tags
 }
 
 // RemoveUserScramCredentialRecord removes a credential.
 type RemoveUserScramCredentialRecord struct {
 	Name      string
 	Mechanism int8
-	Unknown   Tags
+	Unknown   codec.Tags
 }
 
 // BeginTransactionRecord opens a group of records that takes effect as a whole or not at all.
 type BeginTransactionRecord struct {
 	Name    *string `kafka:"tag=0"`
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // EndTransactionRecord makes the records since BeginTransaction take effect.
-type EndTransactionRecord struct{ Unknown Tags }
+type EndTransactionRecord struct{ Unknown codec.Tags }
 
 // AbortTransactionRecord undoes the records since BeginTransaction.
 type AbortTransactionRecord struct {
 	Reason  *string `kafka:"tag=0"`
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // RemoveDelegationTokenRecord removes a token.
 type RemoveDelegationTokenRecord struct {
 	TokenID string
-	Unknown Tags
+	Unknown codec.Tags
 }
 
 // RegisterControllerRecord replaces the registration of a controller.
@@ -260,19 +262,19 @@ type RegisterControllerRecord struct {
 	ZkMigrationReady bool
 	EndPoints        []Endpoint
 	Features         []FeatureRange
-	Unknown          Tags
+	Unknown          codec.Tags
 }
 
 // ClearELRRecord empties the eligible leader replicas of a topic, or of all topics when the name is empty.
 type ClearELRRecord struct {
 	TopicName string
-	Unknown   Tags
+	Unknown   codec.Tags
 }
 
 // UnregisterControllerRecord removes a controller.
 type UnregisterControllerRecord struct {
 	ControllerID int32
-	Unknown      Tags
+	Unknown      codec.Tags
 }
 
 // RecordKey implements Record.
@@ -309,7 +311,6 @@ type schema struct {
 	name       string
 	maxVersion int16
 	typ        reflect.Type
-	plan       *structPlan
 }
 
 var schemas = func() map[int16]*schema {
@@ -327,7 +328,7 @@ var schemas = func() map[int16]*schema {
 		{&RegisterControllerRecord{}, 0}, {&ClearELRRecord{}, 0}, {&UnregisterControllerRecord{}, 0},
 	} {
 		t := reflect.TypeOf(s.rec).Elem()
-		out[s.rec.RecordKey()] = &schema{name: t.Name(), maxVersion: s.max, typ: t, plan: planOf(t)}
+		out[s.rec.RecordKey()] = &schema{name: t.Name(), maxVersion: s.max, typ: t}
 	}
 	return out
 }()
@@ -380,22 +381,24 @@ func AppendRecord(dst []byte, rec Record, version int16) ([]byte, error) {
 	dst = binary.AppendUvarint(dst, frameVersion)
 	dst = binary.AppendUvarint(dst, uint64(rec.RecordKey()))
 	dst = binary.AppendUvarint(dst, uint64(version))
-	return appendStruct(dst, s.plan, reflect.ValueOf(rec).Elem(), version), nil
+	return codec.Append(dst, rec, version), nil
 }
 
 // DecodeRecord reads the value of a metadata log record. It keeps nothing of b. Any fault is one of
 // *FrameVersionError, *UnknownRecordError, *RecordVersionError, *TrailingBytesError and *MalformedError.
 func DecodeRecord(b []byte) (rec Record, version int16, err error) {
-	r := reader{b: b}
-	frame := r.uvarint("frame version")
-	if r.err == nil && frame != frameVersion {
-		return nil, 0, &FrameVersionError{uint32(frame)}
+	var header [3]uint64
+	rest := b
+	for i, field := range []string{"frame version", "record kind", "record version"} {
+		value, n := binary.Uvarint(rest)
+		if n <= 0 || value > math.MaxUint32 {
+			return nil, 0, &codec.MalformedError{What: field, Offset: len(b) - len(rest)}
+		}
+		if header[i], rest = value, rest[n:]; header[0] != frameVersion {
+			return nil, 0, &FrameVersionError{uint32(value)}
+		}
 	}
-	key := r.uvarint("record kind")
-	v := r.uvarint("record version")
-	if r.err != nil {
-		return nil, 0, r.err
-	}
+	key, v := header[1], header[2]
 	s, ok := schemas[int16(min(key, 1<<15-1))]
 	if !ok {
 		return nil, 0, &UnknownRecordError{uint32(key)}
@@ -404,12 +407,12 @@ func DecodeRecord(b []byte) (rec Record, version int16, err error) {
 		return nil, 0, &RecordVersionError{s.name, uint32(v), s.maxVersion}
 	}
 	p := reflect.New(s.typ)
-	readStruct(&r, s.plan, p.Elem(), int16(v))
-	if r.err != nil {
-		return nil, 0, fmt.Errorf("%s version %d: %w", s.name, v, r.err)
+	rest, err = codec.Decode(rest, p.Interface(), int16(v))
+	if err != nil {
+		return nil, 0, fmt.Errorf("%s version %d: %w", s.name, v, err)
 	}
-	if r.left() > 0 {
-		return nil, 0, &TrailingBytesError{s.name, r.left()}
+	if len(rest) > 0 {
+		return nil, 0, &TrailingBytesError{s.name, len(rest)}
 	}
 	return p.Interface().(Record), int16(v), nil
 }

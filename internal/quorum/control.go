@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 )
@@ -52,18 +53,18 @@ func onlyControl(b record.Batch) (metadata.ControlRecord, error) {
 
 // leaderChange is a LeaderChange that names nobody: a control record has to be the same on every voter, and raft's
 // empty entry does not say who leads.
-func leaderChange(unknown metadata.Tags) *metadata.LeaderChange {
+func leaderChange(unknown codec.Tags) *metadata.LeaderChange {
 	return &metadata.LeaderChange{LeaderID: -1, Unknown: unknown}
 }
 
 // raftTag makes the tagged field with raft's part.
-func raftTag(payload []byte) metadata.Tags {
-	return metadata.Tags{{Number: raftPayloadTag, Value: payload}}
+func raftTag(payload []byte) codec.Tags {
+	return codec.Tags{{Number: raftPayloadTag, Value: payload}}
 }
 
 // raftPayload is raft's part among the tagged fields of a control record; ok is false if it has none.
-func raftPayload(tags metadata.Tags) (payload []byte, ok bool) {
-	i := slices.IndexFunc(tags, func(t metadata.Tag) bool { return t.Number == raftPayloadTag })
+func raftPayload(tags codec.Tags) (payload []byte, ok bool) {
+	i := slices.IndexFunc(tags, func(t codec.Tag) bool { return t.Number == raftPayloadTag })
 	if i < 0 {
 		return nil, false
 	}

@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/record"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
 )
 
 // Each entry of raft's log is one batch of the metadata log, on every voter the same bytes at the same offsets.
@@ -144,7 +146,7 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	var tags metadata.Tags
+	var tags codec.Tags
 	switch c := c.(type) {
 	case *metadata.LeaderChange:
 		tags = c.Unknown

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // filler makes random values for the fields of messages: nulls, empties and extremes more often than chance would.
@@ -22,7 +22,7 @@ type filler struct {
 
 var (
 	kmsgTags  = reflect.TypeFor[kmsg.Tags]()
-	steleTags = reflect.TypeFor[metadata.Tags]()
+	steleTags = reflect.TypeFor[codec.Tags]()
 
 	fillStrings = []string{"", "a", "topic-1", "été", "漢字", "😀", "\x00", "a b\tc\n\"\\",
 		strings.Repeat("x", 127), strings.Repeat("y", 128), strings.Repeat("z", 300)}
@@ -41,10 +41,10 @@ func (r *filler) fill(v reflect.Value, depth int) {
 	case v.Type() == steleTags:
 		found := map[uint32][]byte{}
 		r.tags(func(tag uint32, value []byte) { found[tag] = value })
-		var tags metadata.Tags
+		var tags codec.Tags
 		for _, tag := range fillTags { // they rise
 			if value, ok := found[tag]; ok {
-				tags = append(tags, metadata.Tag{Number: tag, Value: value})
+				tags = append(tags, codec.Tag{Number: tag, Value: value})
 			}
 		}
 		v.Set(reflect.ValueOf(tags))

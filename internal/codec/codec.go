@@ -1,4 +1,4 @@
-package metadata
+package codec
 
 import (
 	"encoding/binary"
@@ -8,20 +8,44 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// The codec is driven by the record structs: their fields, in wire order, with a `kafka` tag for what the
-// Go type does not say:
-//
-//	since=n    the field exists from record version n on; below it has its default
-//	tag=n      the field stands in the tag section under n, and only when it differs from its default
-//	nullable   a nil slice is null, apart from an empty one (a *string is nullable by its type)
-//	default=x  the default where it is not the zero value
-//
-// Every struct, nested ones too, ends with its tag section. Tags that a version does not know are kept in
-// the struct's Unknown field and written back.
+// Append encodes the struct that value points to in the flexible encoding (KIP-482) of the given version. It panics if
+// the struct is not a valid schema.
+func Append(dst []byte, value any, version int16) []byte {
+	v := reflect.ValueOf(value).Elem()
+	return appendStruct(dst, cachedPlan(v.Type()), v, version)
+}
+
+// Decode reads the flexible encoding of the given version into the struct that value points to, and returns the bytes
+// after it. The struct does not alias data. The error is a *MalformedError.
+func Decode(data []byte, value any, version int16) (rest []byte, err error) {
+	return (&reader{b: data}).decode(value, version)
+}
+
+// DecodeLegacy is Decode for the encoding before KIP-482: fixed-width lengths and no tagged fields.
+func DecodeLegacy(data []byte, value any, version int16) (rest []byte, err error) {
+	return (&reader{b: data, legacy: true}).decode(value, version)
+}
+
+func (r *reader) decode(value any, version int16) ([]byte, error) {
+	v := reflect.ValueOf(value).Elem()
+	readStruct(r, cachedPlan(v.Type()), v, version)
+	return r.b[r.off:], r.err
+}
+
+var plans sync.Map // reflect.Type to *structPlan
+
+func cachedPlan(t reflect.Type) *structPlan {
+	p, ok := plans.Load(t)
+	if !ok {
+		p, _ = plans.LoadOrStore(t, planOf(t))
+	}
+	return p.(*structPlan)
+}
 
 // Tag is one tagged field as it stands on the wire.
 type Tag struct {
@@ -48,6 +72,7 @@ const (
 	kindUUID
 	kindArray
 	kindStruct
+	kindNullableStruct
 )
 
 type fieldPlan struct {
@@ -65,7 +90,7 @@ type fieldPlan struct {
 type structPlan struct {
 	fields  []fieldPlan // untagged, in wire order
 	tagged  []fieldPlan // by tag
-	unknown int         // index of the Unknown field
+	unknown int         // index of the Tags field, -1 if there is none
 	minSize int         // least bytes of one value at version 0, for the check of array counts
 }
 
@@ -104,7 +129,7 @@ func planOf(t reflect.Type) *structPlan {
 					f.def.SetInt(int64(n))
 				}
 			default:
-				panic("metadata: unknown option " + key + " of " + t.Name() + "." + sf.Name)
+				panic("codec: unknown option " + key + " of " + t.Name() + "." + sf.Name)
 			}
 		}
 		if f.tag >= 0 {
@@ -115,9 +140,6 @@ func planOf(t reflect.Type) *structPlan {
 		if f.since == 0 {
 			p.minSize += f.minSize()
 		}
-	}
-	if p.unknown < 0 {
-		panic("metadata: " + t.Name() + " has no field for unknown tags")
 	}
 	slices.SortFunc(p.tagged, func(a, b fieldPlan) int { return a.tag - b.tag })
 	return p
@@ -151,11 +173,13 @@ func (f *fieldPlan) setKind(t reflect.Type) {
 		f.kind = kindArray
 		f.elem = &fieldPlan{name: f.name, tag: -1}
 		f.elem.setKind(t.Elem())
+	case t.Kind() == reflect.Pointer && t.Elem().Kind() == reflect.Struct:
+		f.kind, f.sub = kindNullableStruct, planOf(t.Elem())
 	case t.Kind() == reflect.Struct:
 		f.kind = kindStruct
 		f.sub = planOf(t)
 	default:
-		panic("metadata: no codec for type " + t.String())
+		panic("codec: no codec for type " + t.String())
 	}
 }
 
@@ -187,6 +211,8 @@ func (f *fieldPlan) isDefault(v reflect.Value) bool {
 		return v.IsNil()
 	case kindStruct:
 		return v.IsZero()
+	case kindNullableStruct:
+		return false // Kafka's default is the empty struct, so it writes the null
 	}
 	return v.Equal(f.def)
 }
@@ -197,7 +223,10 @@ func appendStruct(dst []byte, p *structPlan, v reflect.Value, version int16) []b
 			dst = appendField(dst, f, v.Field(f.index), version)
 		}
 	}
-	tags := slices.Clone(v.Field(p.unknown).Interface().(Tags))
+	var tags Tags
+	if p.unknown >= 0 {
+		tags = slices.Clone(v.Field(p.unknown).Interface().(Tags))
+	}
 	for i := range p.tagged {
 		f := &p.tagged[i]
 		if fv := v.Field(f.index); version >= f.since && !f.isDefault(fv) {
@@ -260,6 +289,11 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 			dst = appendField(dst, f.elem, v.Index(i), version)
 		}
 		return dst
+	case kindNullableStruct:
+		if v.IsNil() {
+			return append(dst, 0)
+		}
+		return appendStruct(append(dst, 1), f.sub, v.Elem(), version)
 	default:
 		return appendStruct(dst, f.sub, v, version)
 	}
@@ -278,9 +312,10 @@ func (e *MalformedError) Error() string {
 
 // reader takes bytes off a value. After the first fault err is set and everything reads as zero.
 type reader struct {
-	b   []byte
-	off int
-	err error
+	b      []byte
+	off    int
+	err    error
+	legacy bool
 }
 
 func (r *reader) fail(what string) {
@@ -316,8 +351,20 @@ func (r *reader) uvarint(what string) uint64 {
 }
 
 // length reads a length or count + 1, and checks it against what is left; -1 stands for null.
-func (r *reader) length(each int, what string) int {
-	n := int(r.uvarint(what)) - 1
+func (r *reader) length(each int, f *fieldPlan) (n int) {
+	what := f.name
+	switch {
+	case !r.legacy:
+		n = int(r.uvarint(what)) - 1
+	case f.kind == kindString || f.kind == kindNullableString:
+		if b := r.take(2, what); b != nil {
+			n = int(int16(binary.BigEndian.Uint16(b)))
+		}
+	default:
+		if b := r.take(4, what); b != nil {
+			n = int(int32(binary.BigEndian.Uint32(b)))
+		}
+	}
 	if r.err == nil && n > r.left()/each {
 		r.fail(what)
 	}
@@ -341,6 +388,9 @@ func readStruct(r *reader, p *structPlan, v reflect.Value, version int16) {
 	}
 	for i := range p.tagged {
 		v.Field(p.tagged[i].index).Set(p.tagged[i].def)
+	}
+	if r.legacy {
+		return
 	}
 	count := int(r.uvarint("tag count"))
 	if count > r.left()/2 {
@@ -375,7 +425,9 @@ func readStruct(r *reader, p *structPlan, v reflect.Value, version int16) {
 			return
 		}
 	}
-	v.Field(p.unknown).Set(reflect.ValueOf(unknown))
+	if p.unknown >= 0 {
+		v.Field(p.unknown).Set(reflect.ValueOf(unknown))
+	}
 }
 
 func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
@@ -413,21 +465,21 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 			v.Set(reflect.ValueOf(kafka.UUID(b)))
 		}
 	case kindString:
-		n := r.length(1, f.name)
+		n := r.length(1, f)
 		if n < 0 {
 			r.fail(f.name + " must not be null")
 			return
 		}
 		v.SetString(string(r.take(n, f.name)))
 	case kindNullableString:
-		n := r.length(1, f.name)
+		n := r.length(1, f)
 		if n < 0 {
 			v.SetZero()
 			return
 		}
 		v.Set(reflect.ValueOf(new(string(r.take(n, f.name)))))
 	case kindBytes:
-		n := r.length(1, f.name)
+		n := r.length(1, f)
 		if n < 0 {
 			if !f.nullable {
 				r.fail(f.name + " must not be null")
@@ -437,7 +489,7 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 		}
 		v.SetBytes(append([]byte{}, r.take(n, f.name)...))
 	case kindArray:
-		n := r.length(f.elem.minSize(), f.name)
+		n := r.length(f.elem.minSize(), f)
 		if n < 0 {
 			if !f.nullable {
 				r.fail(f.name + " must not be null")
@@ -448,6 +500,11 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 		v.Set(reflect.MakeSlice(v.Type(), n, n))
 		for i := 0; i < n && r.err == nil; i++ {
 			readField(r, f.elem, v.Index(i), version)
+		}
+	case kindNullableStruct:
+		if v.SetZero(); r.uvarint(f.name) != 0 {
+			v.Set(reflect.New(v.Type().Elem()))
+			readStruct(r, f.sub, v.Elem(), version)
 		}
 	default:
 		readStruct(r, f.sub, v, version)
