@@ -14,8 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -45,13 +46,8 @@ type leaderEndpoint struct {
 	conn    *wire.Conn
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
-	told    map[followedKey]replica.FollowQuery
+	told    map[kafka.TopicIDPartition]replica.FollowQuery
 	room    []byte // holds the records of the last fetch, and then those of the next
-}
-
-type followedKey struct {
-	topic     metadata.UUID
-	partition int32
 }
 
 var errLeaderUnknown = errors.New("it is not registered, or has no listener for brokers")
@@ -80,6 +76,7 @@ func (l *leaderEndpoint) connect(ctx context.Context) error {
 		ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID), ReceiveBuffer: l.o.ReceiveBuffer,
 		// A leader returns the first batch whatever its size (KIP-74), so no local setting bounds the response.
 		MaxFrame: math.MaxInt32,
+		Broker:   l.broker.identity(),
 	})
 	if err != nil {
 		return err
@@ -145,7 +142,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 		case errors.Is(err, kerr.InvalidFetchSessionEpoch), errors.Is(err, kerr.FetchSessionTopicIDError):
 			return nil, nil
 		}
-		return nil, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return nil, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	if l.session = answer.SessionID; l.session == 0 {
 		l.forgetSession() // the leader keeps none for us
@@ -158,7 +155,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 			f := replica.Followed{TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset, Records: p.RecordBatches}
 			f.Err = followError(p.ErrorCode)
 			if f.Diverging = p.DivergingEpoch.Epoch >= 0; f.Diverging {
-				f.DivergingEpoch = replica.OffsetAndEpoch{Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch}
+				f.DivergingEpoch = core.OffsetAndEpoch{Offset: p.DivergingEpoch.EndOffset, Epoch: p.DivergingEpoch.Epoch}
 			}
 			out = append(out, f)
 		}
@@ -176,9 +173,9 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	if l.epoch <= 0 {
 		l.epoch = 1
 	}
-	told := make(map[followedKey]replica.FollowQuery, len(asked))
+	told := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(asked))
 	for _, q := range asked {
-		key := followedKey{q.TopicID, q.Partition}
+		key := kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
 		told[key] = q
 		if before, ok := l.told[key]; ok && before == q {
 			continue
@@ -194,31 +191,31 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
-	var gone []followedKey
+	var gone []kafka.TopicIDPartition
 	for key := range l.told {
 		if _, ok := told[key]; !ok {
 			gone = append(gone, key)
 		}
 	}
-	slices.SortFunc(gone, func(a, b followedKey) int {
-		return cmp.Or(slices.Compare(a.topic[:], b.topic[:]), cmp.Compare(a.partition, b.partition))
+	slices.SortFunc(gone, func(a, b kafka.TopicIDPartition) int {
+		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
 	})
 	for _, key := range gone {
-		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.topic) {
+		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.TopicID) {
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = l.told[key].Topic, key.topic
+			t.Topic, t.TopicID = l.told[key].Topic, key.TopicID
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		t := &req.ForgottenTopics[len(req.ForgottenTopics)-1]
-		t.Partitions = append(t.Partitions, key.partition)
+		t.Partitions = append(t.Partitions, key.Partition)
 	}
 	l.told = told
 	return req
 }
 
 // Offset is replica.Leader's.
-func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (replica.OffsetAndEpoch, error) {
-	unknown := replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = l.broker.opts.NodeID
 	p := kmsg.NewListOffsetsRequestTopicPartition()
@@ -228,19 +225,19 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	req.Topics = append(req.Topics, t)
 	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
-		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	answer := resp.(*kmsg.ListOffsetsResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", replica.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.Offset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
 // EndOffset is replica.Leader's.
-func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (replica.OffsetAndEpoch, error) {
-	unknown := replica.OffsetAndEpoch{Offset: replica.NoOffset, Epoch: replica.NoEpoch}
+func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
+	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	if epoch < 0 {
 		return unknown, nil // nobody knows where that ends; some brokers would answer nonsense to -2
 	}
@@ -253,19 +250,19 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	req.Topics = append(req.Topics, t)
 	resp, err := l.request(ctx, req, 0, nil)
 	if err != nil {
-		return unknown, fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	answer := resp.(*kmsg.OffsetForLeaderEpochResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", replica.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
 // known is an offset and an epoch of an answer, in which every negative number is unknown.
-func known(offset int64, epoch int32) replica.OffsetAndEpoch {
-	return replica.OffsetAndEpoch{Offset: max(offset, replica.NoOffset), Epoch: max(epoch, replica.NoEpoch)}
+func known(offset int64, epoch int32) core.OffsetAndEpoch {
+	return core.OffsetAndEpoch{Offset: max(offset, core.NoOffset), Epoch: max(epoch, core.NoEpoch)}
 }
 
 // followError is what a leader's code for a partition means to its follower.
@@ -275,23 +272,23 @@ func followError(code int16) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, kerr.OffsetOutOfRange):
-		return replica.ErrOffsetOutOfRange
+		return core.ErrOffsetOutOfRange
 	case errors.Is(err, kerr.CorruptMessage), errors.Is(err, kerr.InvalidRecord):
-		return fmt.Errorf("%w: %w", replica.ErrCorrupt, err)
+		return fmt.Errorf("%w: %w", core.ErrCorrupt, err)
 	case errors.Is(err, kerr.UnknownTopicOrPartition):
-		return replica.ErrUnknownTopicOrPartition
+		return core.ErrUnknownTopicOrPartition
 	case errors.Is(err, kerr.UnknownTopicID):
-		return replica.ErrUnknownTopicID
+		return core.ErrUnknownTopicID
 	case errors.Is(err, kerr.InconsistentTopicID):
-		return replica.ErrInconsistentTopicID
+		return core.ErrInconsistentTopicID
 	case errors.Is(err, kerr.NotLeaderForPartition):
-		return replica.ErrNotLeaderOrFollower
+		return core.ErrNotLeaderOrFollower
 	case errors.Is(err, kerr.FencedLeaderEpoch):
-		return replica.ErrFencedLeaderEpoch
+		return core.ErrFencedLeaderEpoch
 	case errors.Is(err, kerr.UnknownLeaderEpoch):
-		return replica.ErrUnknownLeaderEpoch
+		return core.ErrUnknownLeaderEpoch
 	case errors.Is(err, kerr.OffsetMovedToTieredStorage):
-		return replica.ErrOffsetMovedToTieredStorage
+		return core.ErrOffsetMovedToTieredStorage
 	}
-	return fmt.Errorf("%w: %w", replica.ErrLeaderFailed, err)
+	return fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 }

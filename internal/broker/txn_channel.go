@@ -13,9 +13,12 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/producer"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/txn"
 	"github.com/stelelog/stele/internal/wire"
@@ -83,7 +86,7 @@ func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerificatio
 	answers := c.Verify(ctx, v)
 	for i, err := range answers {
 		if errors.Is(err, ErrTxnNetwork) || errors.Is(err, coordinator.ErrLoading) || errors.Is(err, shard.ErrCoordinatorNotAvailable) || errors.Is(err, shard.ErrNotCoordinator) {
-			answers[i] = errors.Join(replica.ErrTxnUnverified, err)
+			answers[i] = errors.Join(core.ErrTxnUnverified, err)
 		}
 	}
 	return answers
@@ -122,7 +125,7 @@ func anyConcurrent(answers []error) bool {
 func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) []error {
 	req := txn.AddRequest{ID: v.TransactionalID, ProducerID: v.ProducerID, ProducerEpoch: v.ProducerEpoch, Version: txn.Version2, VerifyOnly: !v.Add}
 	for _, p := range v.Partitions {
-		req.Partitions = append(req.Partitions, txn.TopicPartition{Topic: p.Topic, Partition: p.Partition})
+		req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
 	}
 	all := func(err error) []error {
 		answers := make([]error, len(req.Partitions))
@@ -158,7 +161,7 @@ func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) 
 func verifyError(err error) error {
 	switch {
 	case errors.Is(err, txn.ErrProducerFenced):
-		return errors.Join(log.ErrInvalidProducerEpoch, err)
+		return errors.Join(producer.ErrInvalidProducerEpoch, err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		return errors.Join(ErrTxnNetwork, err)
 	}
@@ -167,7 +170,7 @@ func verifyError(err error) error {
 
 func (c *TxnChannel) coordinatorOf(transactionalID string) (int32, error) {
 	image := c.broker.Image()
-	topic, ok := image.Topic(coordinator.TransactionTopic)
+	topic, ok := image.Topic(kafka.TransactionTopic)
 	if !ok {
 		return -1, shard.ErrCoordinatorNotAvailable
 	}
@@ -306,7 +309,7 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 	if answer.ErrorCode != 0 {
 		return c.failed(addError(answer.ErrorCode))
 	}
-	codes := map[txn.TopicPartition]int16{}
+	codes := map[kafka.TopicPartition]int16{}
 	for i := range answer.Transactions {
 		t := &answer.Transactions[i]
 		if t.TransactionalID != c.req.ID {
@@ -314,7 +317,7 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 		}
 		for k := range t.Topics {
 			for _, p := range t.Topics[k].Partitions {
-				codes[txn.TopicPartition{Topic: t.Topics[k].Topic, Partition: p.Partition}] = p.ErrorCode
+				codes[kafka.TopicPartition{Topic: t.Topics[k].Topic, Partition: p.Partition}] = p.ErrorCode
 			}
 		}
 	}
@@ -337,7 +340,7 @@ func addError(code int16) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch):
-		return log.ErrInvalidProducerEpoch
+		return producer.ErrInvalidProducerEpoch
 	case errors.Is(err, kerr.TransactionAbortable):
 		return txn.ErrTransactionAbortable
 	case errors.Is(err, kerr.ConcurrentTransactions):
@@ -353,7 +356,7 @@ func addError(code int16) error {
 	case errors.Is(err, kerr.NotCoordinator):
 		return shard.ErrNotCoordinator
 	case errors.Is(err, kerr.ClusterAuthorizationFailed):
-		return log.ErrInvalidTxnState
+		return producer.ErrInvalidTxnState
 	}
 	return errors.Join(ErrTxnNetwork, err)
 }
@@ -397,14 +400,14 @@ func markerRequest(m coordinator.Marker) kmsg.WriteTxnMarkersRequestMarker {
 func markerOutcomes(markers []coordinator.Marker, answer *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
 	type place struct {
 		producerID int64
-		tp         txn.TopicPartition
+		tp         kafka.TopicPartition
 	}
 	codes := map[place]int16{}
 	for i := range answer.Markers {
 		m := &answer.Markers[i]
 		for k := range m.Topics {
 			for _, p := range m.Topics[k].Partitions {
-				codes[place{m.ProducerID, txn.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
+				codes[place{m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
 			}
 		}
 	}
@@ -425,7 +428,7 @@ func markerOutcome(err error) coordinator.MarkerOutcome {
 	case err == nil, errors.Is(err, kerr.UnsupportedForMessageFormat), errors.Is(err, kerr.UnsupportedVersion):
 		return coordinator.MarkerWritten
 	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.TransactionCoordinatorFenced),
-		errors.Is(err, log.ErrInvalidProducerEpoch), errors.Is(err, log.ErrCoordinatorFenced):
+		errors.Is(err, producer.ErrInvalidProducerEpoch), errors.Is(err, producer.ErrCoordinatorFenced):
 		return coordinator.MarkerRefused
 	}
 	return coordinator.MarkerRetry
@@ -449,7 +452,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 	errs := make([][]error, len(markers))
 	if ctx.Err() != nil { // whoever asked is gone, or sends them again: a marker that comes late could meet the next transaction
 		for i, m := range markers {
-			errs[i] = slices.Repeat([]error{replica.ErrTimedOut}, len(m.Partitions))
+			errs[i] = slices.Repeat([]error{core.ErrTimedOut}, len(m.Partitions))
 		}
 		return errs
 	}
@@ -464,7 +467,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 		marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: m.CoordinatorEpoch}
 		v2 := m.Version >= txn.Version2
 		for k, tp := range m.Partitions {
-			if tp.Topic == coordinator.GroupTopic {
+			if tp.Topic == kafka.GroupTopic {
 				waiting.Go(func() { errs[i][k] = c.o.Groups.CompleteTransaction(ctx, tp.Partition, marker, v2) })
 				continue
 			}
@@ -488,7 +491,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 				}
 			case <-ctx.Done():
 				for _, at := range placesOf[v2] {
-					errs[at.marker][at.partition] = replica.ErrTimedOut
+					errs[at.marker][at.partition] = core.ErrTimedOut
 				}
 			}
 		})

@@ -18,13 +18,17 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/shard"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/txn"
 	"github.com/stelelog/stele/internal/vfs"
@@ -44,7 +48,7 @@ type node struct {
 
 	plan          *broker.DirectoryPlan
 	takeover      *takeover // nil: the directories are ours already
-	incarnation   metadata.UUID
+	incarnation   kafka.UUID
 	standalone    bool           // the operator says that this controller founds its quorum alone
 	newLevel      metadata.Level // metadata.version of a cluster that this node begins alone
 	server        *server.Server
@@ -87,7 +91,7 @@ func startNodeOn(ctx context.Context, c *config.Broker, logger *slog.Logger, lev
 	seams = seams.complete()
 	n := &node{
 		authorizer: authorizer, config: c, fs: seams.FS, seams: seams, level: level, id: int32(c.Int("node.id")),
-		incarnation: metadata.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
+		incarnation: kafka.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
 	}
 	n.ledger = ledger.New(n.id, n.incarnation.String())
 	n.logger = n.ledger.Logger(logger)
@@ -153,7 +157,7 @@ func (n *node) unwind() {
 func (n *node) listen() error {
 	opts := server.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.authorizer,
-		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.config.Long("queued.max.request.bytes"),
+		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
 		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")),
 		Limits:        new(config.Layers{Static: n.config}.ConnectionLimits()),
 		MaxSockets:    maxSockets(n.config.Int("log.max.open.files"), handleLimit()),
@@ -163,6 +167,7 @@ func (n *node) listen() error {
 	}
 	if n.config.HasRole("broker") {
 		n.brokerAPI = server.NewBrokerAPI()
+		opts.IsBroker = n.brokerAPI.IsBroker
 		opts.Handlers = append(opts.Handlers, n.brokerAPI.Handlers()...)
 		for _, l := range n.config.ClientListeners() {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeBroker))
@@ -182,6 +187,8 @@ func (n *node) listen() error {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeController))
 		}
 	}
+	opts.MaxResponse = n.memory().response
+	opts.MaxSockets = min(opts.MaxSockets, int(memoryLimit()/connectionMemory))
 	n.server = server.New(opts)
 	if err := n.server.Start(); err != nil {
 		return err
@@ -215,7 +222,7 @@ func (n *node) openDirectories() error {
 		OnOffline:    func(dir string, cause error) { n.directoryOffline(dir, cause) },
 		Failed:       n.plan.Failed,
 		MaxOpenFiles: maxOpenFiles(n.config.Int("log.max.open.files"), handleLimit()),
-		Limits:       log.RoomLimits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
+		Limits:       diskspace.Limits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
 	})
 	if err != nil {
 		n.plan.RemoveMissing(n.fs)
@@ -229,7 +236,7 @@ func (n *node) openDirectories() error {
 			n.logger.Warn("log directories were not closed cleanly", "cause", err)
 		}
 	})
-	var format func(string, metadata.UUID) error
+	var format func(string, kafka.UUID) error
 	if n.config.HasRole("controller") {
 		format = n.formatQuorum
 	}
@@ -320,7 +327,7 @@ func (n *node) startBroker() error {
 	if err != nil {
 		return err
 	}
-	paths := map[metadata.UUID]string{}
+	paths := map[kafka.UUID]string{}
 	var ids [][16]byte
 	for _, path := range n.dirs.Online() {
 		id := n.plan.IDs[path]
@@ -330,7 +337,12 @@ func (n *node) startBroker() error {
 	n.replicas = replica.New(replica.Options{
 		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(), Logger: n.logger,
 		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
-			return broker.TopicConfig(image, n.config, n.id, topic)
+			c := broker.TopicConfig(image, n.config, n.id, topic)
+			if fit := memoryLimit() / producerMemory; c.Log.MaxProducers > fit &&
+				!broker.Settings(image, n.config, n.id).IsSet("producer.id.max.count") {
+				c.Log.MaxProducers = fit
+			}
+			return c
 		},
 		Rates:         func(image *metadata.Image) replica.Rates { return broker.ReplicationRates(image, n.config, n.id) },
 		MoveThreads:   n.config.Int("num.replica.alter.log.dirs.threads"),
@@ -349,13 +361,13 @@ func (n *node) startBroker() error {
 		},
 		FetchBackoff: orNever(n.config.Duration("replica.fetch.backoff.ms")),
 		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
-		AlterPartition: func(topic metadata.UUID, change replica.AlterPartition, done func(replica.AlterOutcome, replica.LeaderAndISR)) {
+		AlterPartition: func(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.broker.AlterPartition(topic, change, done)
 		},
 		VerifyTxn: func(ctx context.Context, v replica.TxnVerification) []error {
 			return n.txnChannel.VerifyProduce(ctx, v)
 		},
-		DirectoryAssigned: func(topic metadata.UUID, partition int32, dir metadata.UUID) {
+		DirectoryAssigned: func(topic kafka.UUID, partition int32, dir kafka.UUID) {
 			n.broker.ReportPlace(topic, partition, dir)
 		},
 	})
@@ -374,7 +386,7 @@ func (n *node) startBroker() error {
 			InitialRebalanceDelay: orNever(n.config.Duration("group.initial.rebalance.delay.ms")), MaxSize: n.config.Int("group.max.size"),
 			OffsetMetadataMaxBytes: orNever(n.config.Int("offset.metadata.max.bytes")), OffsetsRetention: n.config.Duration("offsets.retention.minutes"),
 			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
-			Memory:          &group.Memory{Max: n.config.Long("group.coordinator.max.bytes")},
+			Memory:          &shard.Memory{Max: n.memory().groups},
 			ConsumerMaxSize: n.config.Int("group.consumer.max.size"), ConsumerAssignors: n.config.List("group.consumer.assignors"),
 			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
 			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config, n.id),
@@ -414,6 +426,7 @@ func (n *node) startTransactions() {
 			MaxTimeout: n.config.Duration("transaction.max.timeout.ms"), IDExpiration: n.config.Duration("transactional.id.expiration.ms"),
 			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
 			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"), NextProducerID: n.broker.TryProducerID,
+			Memory: &shard.Memory{Max: n.memory().transactions},
 		},
 		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
 	})
@@ -497,7 +510,7 @@ func (n *node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	}
 	now, before := broker.Layers(image, n.config, n.id), broker.Layers(n.broker.Image(), n.config, n.id)
 	own := now.EffectiveBroker()
-	n.dirs.SetRoomLimits(log.RoomLimits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.dirs.SetDiskLimits(diskspace.Limits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
 	n.server.SetConnectionLimits(now.ConnectionLimits())
 	warn := func(values, old map[string]string) {
 		for name, value := range values {
@@ -591,7 +604,7 @@ func (n *node) ready(ctx context.Context) error {
 	}
 	n.brokerAPI.Open(server.Node{
 		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas, Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
-		Ledger: n.ledger, Logger: n.logger, LogLevel: n.level,
+		Ledger: n.ledger, Logger: n.logger, LogLevel: n.level, SessionMemory: int(n.memory().sessions),
 	})
 	if n.config.Bool("ledger.topic.enable") {
 		n.retainLedger()

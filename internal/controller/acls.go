@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -101,12 +102,12 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 		}
 	}
 	o.add(recs...)
-	return o.result(true, reply)
+	return o.boundedResult(reply)
 }
 
-func (c *Controller) newACLID() metadata.UUID {
+func (c *Controller) newACLID() kafka.UUID {
 	for {
-		id := metadata.NewUUID(randomBytes{c.opt.Rand})
+		id := kafka.NewUUID(randomBytes{c.opt.Rand})
 		if _, taken := c.img.ACLs().Get(id); !taken {
 			return id
 		}
@@ -198,20 +199,23 @@ type DeleteACLsReply struct {
 func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 	o := c.begin(at)
 	var reply DeleteACLsReply
-	removed := map[metadata.UUID]bool{}
+	removed, matches := map[kafka.UUID]bool{}, 0
 	var recs []metadata.Record
 	for i := range req.Filters {
 		f := &req.Filters[i]
 		filter := ACLFilter{int8(f.ResourceType), f.ResourceName, int8(f.ResourcePatternType), f.Principal, f.Host, int8(f.Operation), int8(f.PermissionType)}
 		matched := DescribeACLs(o.img, filter)
+		// A rule counts for each filter that matches it, because the response repeats it.
+		if matches += len(matched); matches > MaxRecordsPerRequest {
+			return failed(faultf(ErrInvalidRequest,
+				"the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
+		}
 		for _, rec := range matched {
 			if removed[rec.ID] {
 				continue
 			}
 			removed[rec.ID] = true
-			if recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID}); len(recs) > MaxRecordsPerRequest {
-				return failed(faultf(ErrInvalidRequest, "the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
-			}
+			recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID})
 		}
 		reply.Matched = append(reply.Matched, matched)
 	}

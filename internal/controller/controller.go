@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/quota"
 )
@@ -29,6 +30,8 @@ type Options struct {
 	ClusterID string
 	// Static is the node's configuration; nil stands for all defaults.
 	Static *config.Broker
+	// MemoryLimit is the memory of this process in bytes, which bounds the metadata that clients can add; 0: no bound.
+	MemoryLimit int64
 	// Rand drives placement and topic ids. It must not be nil.
 	Rand *rand.Rand
 	// KRaftVersion is the level of kraft.version in the control records of a log that was taken over from Kafka.
@@ -144,6 +147,8 @@ type op struct {
 	recs  []metadata.Record
 	// settings of topics, resolved once per operation.
 	topics map[string]topicSettings
+	// metricNames maps the names of topics with . or _, all . replaced by _, to the names; nil until needed.
+	metricNames map[string]string
 	// client is whose quota is charged, and throttle how long that client is to wait.
 	client   *Client
 	throttle time.Duration
@@ -202,9 +207,9 @@ func (r randomBytes) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (c *Controller) newTopicID() metadata.UUID {
+func (c *Controller) newTopicID() kafka.UUID {
 	for {
-		id := metadata.NewUUID(randomBytes{c.opt.Rand})
+		id := kafka.NewUUID(randomBytes{c.opt.Rand})
 		if _, taken := c.img.TopicByID(id); !taken {
 			return id
 		}

@@ -14,9 +14,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // truncate cuts what is above the high watermark, as a leader elsewhere may have
@@ -98,7 +99,7 @@ func stress(t *testing.T, seed uint64) {
 				default:
 					checkRetriable(t, err)
 				}
-				time.Sleep(time.Duration(10+wait.IntN(40)) * time.Millisecond) // house:allow sleep: the time of a synctest bubble
+				time.Sleep(time.Duration(10+wait.IntN(40)) * time.Millisecond) // lint:allow sleep: the time of a synctest bubble
 			}
 		})
 	}
@@ -108,12 +109,12 @@ func stress(t *testing.T, seed uint64) {
 
 	epoch := int32(0)
 	for range 120 {
-		time.Sleep(time.Duration(rng.IntN(200)) * time.Millisecond) // house:allow sleep: the time of a synctest bubble
+		time.Sleep(time.Duration(rng.IntN(200)) * time.Millisecond) // lint:allow sleep: the time of a synctest bubble
 		switch rng.IntN(12) {
 		case 0:
 			p.fail(errNotEnough)
 		case 1:
-			p.fail(replica.ErrNotLeaderOrFollower)
+			p.fail(core.ErrNotLeaderOrFollower)
 		case 2, 3, 4:
 			p.fail(nil)
 		case 5:
@@ -196,7 +197,7 @@ func member(t *testing.T, r *Runtime, groupID string, stopped func() bool) {
 			if errors.Is(err, group.ErrUnknownMemberID) {
 				memberID = ""
 			}
-			time.Sleep(100 * time.Millisecond) // house:allow sleep: the time of a synctest bubble
+			time.Sleep(100 * time.Millisecond) // lint:allow sleep: the time of a synctest bubble
 		}
 	}
 }
@@ -218,7 +219,7 @@ func stay(ctx context.Context, r *Runtime, groupID string, joined *group.JoinRep
 		if reply, err = r.Heartbeat(ctx, beat); err == nil {
 			err = reply.Err
 		}
-		time.Sleep(500 * time.Millisecond) // house:allow sleep: the time of a synctest bubble
+		time.Sleep(500 * time.Millisecond) // lint:allow sleep: the time of a synctest bubble
 	}
 	return err
 }
@@ -231,7 +232,7 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		b := record.NewBuilder(record.BuilderOptions{})
-		gone, kept := [16]byte{15: 9}, metadata.UUID{15: 7}
+		gone, kept := [16]byte{15: 9}, kafka.UUID{15: 7}
 		for i, c := range []group.OffsetCommitRecord{
 			{Group: "g", Topic: "t", Partition: 0, Value: &group.OffsetCommitValue{Offset: 1, TopicID: gone, ExpireTimestamp: -1}},
 			{Group: "g", Topic: "t", Partition: 1, Value: &group.OffsetCommitValue{Offset: 2, TopicID: kept, ExpireTimestamp: -1}},

@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Groups move between the protocols while members of both are in them (KIP-848): a classic group takes in a member of the
@@ -88,7 +90,7 @@ func (s *Shard) byIDs(named map[string][]int32) ownership {
 			continue
 		}
 		for _, p := range partitions {
-			o[partitionID{topic.ID, p}] = 0
+			o[kafka.TopicIDPartition{TopicID: topic.ID, Partition: p}] = 0
 		}
 	}
 	return o
@@ -117,7 +119,7 @@ func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
 			beforeAssigned = append(beforeAssigned, claim{i, sub.owned})
 		}
 	}
-	taken := map[partitionID]bool{}
+	taken := map[kafka.TopicIDPartition]bool{}
 	for _, c := range slices.Concat(sinceAssigned, assigned, beforeAssigned) {
 		for p := range s.byIDs(c.partitions) {
 			if !taken[p] {
@@ -229,7 +231,7 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned
 	unfinished.Value.Leader = nil
 	fx.Append(unfinished)
 	s.soft.groups[g.id] = classic
-	s.held.add(groupSize)
+	s.held.Add(classic.bytes())
 	for _, m := range classic.members {
 		s.restartSession(now, classic, m)
 	}
@@ -277,10 +279,14 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	if req.InstanceID != nil {
 		owner, instance = g.instances[*req.InstanceID]
 	}
+	counted := int64(0)
+	if current, ok := g.members.Get(cmp.Or(owner, req.MemberID)); ok {
+		counted = consumerMemberBytes("", current)
+	}
 	switch {
 	case s.config.NoUpgrade && s.config.NoDowngrade:
 		return nil, ErrInconsistentGroupProtocol
-	case !isKnown && !instance && (len(g.members.Newest()) >= s.config.ConsumerMaxSize || !s.roomToJoin(nil, req)):
+	case !isKnown && !instance && len(g.members.Newest()) >= s.config.ConsumerMaxSize, !s.roomToJoin(counted, j):
 		return nil, ErrGroupMaxSizeReached
 	case req.ProtocolType != consumerProtocolType || len(j.protocols) == 0 || !g.shares(j.protocols, req.MemberID):
 		return nil, ErrInconsistentGroupProtocol
@@ -407,7 +413,7 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	if current.State == memberUnreleased {
 		subscribed := s.subscriptionOf(g, m)
 		for p := range eachPartition(g.targetOf(req.MemberID)) {
-			if _, taken := g.owners[p]; !taken && subscribed(p.topic) {
+			if _, taken := g.owners[p]; !taken && subscribed(p.TopicID) {
 				step = true
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
@@ -230,16 +231,19 @@ func (b *beat) findMember() error {
 	return nil
 }
 
-// room says whether what the heartbeat brings may be held: of a member that is known, what is more than it has.
+// room reports whether the memory bound admits the heartbeat. A known member is charged for its growth only.
 func (b *beat) room(known *ConsumerMemberValue) bool {
-	n := int64(memberSize + len(deref(b.req.SubscribedTopicRegex)))
-	for _, topic := range b.req.SubscribedTopicNames {
-		n += int64(len(topic) + 16)
-	}
+	req := b.req
+	n := consumerMemberBytes("", &ConsumerMemberValue{
+		ClientID: b.client.ClientID, InstanceID: req.InstanceID, RackID: req.RackID,
+		Regex: req.SubscribedTopicRegex, Topics: req.SubscribedTopicNames,
+	})
 	if known != nil {
-		return n <= consumerMemberBytes("", known) || b.s.held.room(n-consumerMemberBytes("", known))
+		n -= consumerMemberBytes("", known)
+	} else {
+		n += b.g.bytes() + int64(4*len(req.MemberID))
 	}
-	return b.s.held.room(n + consumerGroupSize)
+	return b.s.held.Admits(b.client.name(), n)
 }
 
 // checkEpoch refuses a member that is ahead of what is known of it, or behind. One step behind is the member that missed
@@ -272,11 +276,11 @@ func (b *beat) current() *ConsumerCurrentValue {
 	return b.g.currentOf(b.id)
 }
 
-func (b *beat) owned() map[partitionID]struct{} {
-	owned := map[partitionID]struct{}{}
+func (b *beat) owned() map[kafka.TopicIDPartition]struct{} {
+	owned := map[kafka.TopicIDPartition]struct{}{}
 	for _, t := range b.req.Topics {
 		for _, partition := range t.Partitions {
-			owned[partitionID{t.TopicID, partition}] = struct{}{}
+			owned[kafka.TopicIDPartition{TopicID: t.TopicID, Partition: partition}] = struct{}{}
 		}
 	}
 	return owned
@@ -554,7 +558,7 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 		member: b.id, current: current, target: b.target, targetEpoch: b.targetEpoch,
 		owned: b.owned(), ownedKnown: req.Topics != nil, changed: b.changed && b.known != nil,
 		subscribed: b.s.subscriptionOf(g, b.member),
-		owner: func(p partitionID) (string, bool) {
+		owner: func(p kafka.TopicIDPartition) (string, bool) {
 			owner, ok := g.owners[p]
 			if ok && owner == b.replaced {
 				owner = b.id

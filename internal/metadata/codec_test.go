@@ -7,12 +7,16 @@ import (
 	"errors"
 	"reflect"
 	"runtime"
+	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/kafka"
 )
 
-func seq(from byte) (u UUID) {
+func seq(from byte) (u kafka.UUID) {
 	for i := range u {
 		u[i] = from + byte(i)
 	}
@@ -31,7 +35,7 @@ var (
 func TestM001_worked_examples(t *testing.T) {
 	t.Parallel()
 	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1}, RemovingReplicas: []int32{}, AddingReplicas: []int32{},
-		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []UUID{d1, d2, DirUnassigned}, EligibleLeaderReplicas: []int32{2, 3}}
+		Leader: 1, LeaderEpoch: 5, PartitionEpoch: 9, Directories: []kafka.UUID{d1, d2, kafka.DirUnassigned}, EligibleLeaderReplicas: []int32{2, 3}}
 	withoutELR := *partition
 	withoutELR.EligibleLeaderReplicas = nil
 	change := NewPartitionChange(tid, 0)
@@ -51,10 +55,10 @@ func TestM001_worked_examples(t *testing.T) {
 		{"leaderless", leaderless, 2, "01050200000000101112131415161718191a1b1c1d1e1f040001010104ffffffff060903000000010000000207050200000001"},
 		{"feature", &FeatureLevelRecord{Name: "metadata.version", FeatureLevel: 33}, 0, "010c00116d657461646174612e76657273696f6e002100"},
 		{"register", &RegisterBrokerRecord{BrokerID: 1, IncarnationID: inc, BrokerEpoch: 7, EndPoints: []Endpoint{{Name: "PLAINTEXT", Host: "b1", Port: 9092}},
-			Features: []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}}, Fenced: true, LogDirs: []UUID{d1}}, 4,
+			Features: []FeatureRange{{Name: "metadata.version", MinSupportedVersion: 7, MaxSupportedVersion: 33}}, Fenced: true, LogDirs: []kafka.UUID{d1}}, 4,
 			"0100040000000100404142434445464748494a4b4c4d4e4f0000000000000007020a504c41494e54455854036231238400000002116d657461646174612e76657273696f6e000700210000010001001102202122232425262728292a2b2c2d2e2f"},
 		{"unfence", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, Fenced: -1}, 0, "011100000000010000000000000007010001ff"},
-		{"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []UUID{}}, 3, "01110300000001000000000000000701030101"},
+		{"cordon", &BrokerRegistrationChangeRecord{BrokerID: 1, BrokerEpoch: 7, CordonedLogDirs: []kafka.UUID{}}, 3, "01110300000001000000000000000701030101"},
 		{"config", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms", Value: new("1000")}, 0, "0104000204666f6f0d726574656e74696f6e2e6d73053130303000"},
 		{"config removed", &ConfigRecord{ResourceType: 2, ResourceName: "foo", Name: "retention.ms"}, 0, "0104000204666f6f0d726574656e74696f6e2e6d730000"},
 		{"quota", &ClientQuotaRecord{Entity: []QuotaEntity{{EntityType: "user"}}, Key: "producer_byte_rate", Value: 1024}, 0, "010e0002057573657200001370726f64756365725f627974655f7261746540900000000000000000"},
@@ -100,62 +104,47 @@ func TestM001_worked_examples(t *testing.T) {
 	}
 }
 
-// drawValue fills a field with random content.
-func drawValue(t *rapid.T, v reflect.Value, f *fieldPlan) {
-	switch f.kind {
-	case kindBool:
-		v.SetBool(rapid.Bool().Draw(t, f.name))
-	case kindInt8:
-		v.SetInt(int64(rapid.Int8().Draw(t, f.name)))
-	case kindInt16:
-		v.SetInt(int64(rapid.Int16().Draw(t, f.name)))
-	case kindUint16:
-		v.SetUint(uint64(rapid.Uint16().Draw(t, f.name)))
-	case kindInt32:
-		v.SetInt(int64(rapid.Int32().Draw(t, f.name)))
-	case kindInt64:
-		v.SetInt(rapid.Int64().Draw(t, f.name))
-	case kindFloat64:
-		v.SetFloat(rapid.Float64().Draw(t, f.name))
-	case kindString:
-		v.SetString(rapid.String().Draw(t, f.name))
-	case kindNullableString:
-		if rapid.Bool().Draw(t, f.name+" set") {
-			v.Set(reflect.ValueOf(new(rapid.String().Draw(t, f.name))))
+// drawValue fills v with random content. options is the field's kafka tag.
+func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
+	switch {
+	case v.Type() == reflect.TypeFor[codec.Tags]():
+		if rapid.Bool().Draw(t, "unknown tag") {
+			v.Set(reflect.ValueOf(codec.Tags{{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)}}))
 		}
-	case kindBytes:
-		v.SetBytes(append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, f.name)...))
-	case kindUUID:
-		v.Set(reflect.ValueOf(UUID(rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, f.name))))
-	case kindArray:
-		if f.nullable && rapid.Bool().Draw(t, f.name+" null") {
-			return
+	case v.Kind() == reflect.Bool:
+		v.SetBool(rapid.Bool().Draw(t, "bool"))
+	case v.CanInt():
+		v.SetInt(rapid.Int64().Draw(t, "int"))
+	case v.CanUint():
+		v.SetUint(rapid.Uint64().Draw(t, "uint"))
+	case v.CanFloat():
+		v.SetFloat(rapid.Float64().Draw(t, "float"))
+	case v.Kind() == reflect.String:
+		v.SetString(rapid.String().Draw(t, "string"))
+	case v.Kind() == reflect.Pointer:
+		v.Set(reflect.ValueOf(rapid.Ptr(rapid.String(), true).Draw(t, "nullable string")))
+	case v.Kind() == reflect.Struct:
+		// Decoding a minimal encoding sets the defaults of the fields that this version lacks.
+		if _, err := codec.Decode(codec.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(), version); err != nil {
+			t.Fatal(err)
 		}
-		n := rapid.IntRange(0, 3).Draw(t, f.name+" count")
-		if n == 0 && !f.nullable && f.tag >= 0 {
-			return // a tagged array that may not be null comes back as nil
-		}
-		v.Set(reflect.MakeSlice(v.Type(), n, n))
-		for i := range n {
-			drawValue(t, v.Index(i), f.elem)
-		}
-	default:
-		drawStruct(t, v, f.sub, 99)
-	}
-}
-
-func drawStruct(t *rapid.T, v reflect.Value, p *structPlan, version int16) {
-	for _, fields := range [][]fieldPlan{p.fields, p.tagged} {
-		for i := range fields {
-			f := &fields[i]
-			v.Field(f.index).Set(f.def)
-			if version >= f.since {
-				drawValue(t, v.Field(f.index), f)
+		for field, value := range v.Fields() {
+			if _, since, ok := strings.Cut(field.Tag.Get("kafka"), "since="); !ok || int16(since[0]-'0') <= version {
+				drawValue(t, value, field.Tag.Get("kafka"), version)
 			}
 		}
-	}
-	if rapid.Bool().Draw(t, "unknown tag") {
-		v.Field(p.unknown).Set(reflect.ValueOf(Tags{{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)}}))
+	case v.Kind() == reflect.Slice:
+		n, nullable := rapid.IntRange(0, 3).Draw(t, "count"), strings.Contains(options, "nullable")
+		// An empty tagged array that is not nullable is omitted and decodes as nil.
+		if nullable && rapid.Bool().Draw(t, "null") || n == 0 && !nullable && strings.Contains(options, "tag=") {
+			return
+		}
+		v.Set(reflect.MakeSlice(v.Type(), n, n))
+		fallthrough
+	default:
+		for i := range v.Len() {
+			drawValue(t, v.Index(i), "", version)
+		}
 	}
 }
 
@@ -176,7 +165,7 @@ func TestM002_random_round_trip(t *testing.T) {
 		s := schemas[rapid.SampledFrom(keys).Draw(t, "kind")]
 		version := rapid.Int16Range(0, s.maxVersion).Draw(t, "version")
 		p := reflect.New(s.typ)
-		drawStruct(t, p.Elem(), s.plan, version)
+		drawValue(t, p.Elem(), "", version)
 		rec := p.Interface().(Record)
 		b, err := AppendRecord(nil, rec, version)
 		if err != nil {
@@ -208,8 +197,8 @@ func TestM002_typed_errors(t *testing.T) {
 		{"key 65536+2", append(binary.AppendUvarint([]byte{1}, 65538), good[2:]...), new(*UnknownRecordError)},
 		{"version 1", append([]byte{1, 2, 1}, good[3:]...), new(*RecordVersionError)},
 		{"trailing byte", append(bytes.Clone(good), 0), new(*TrailingBytesError)},
-		{"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...), new(*MalformedError)},
-		{"empty", nil, new(*MalformedError)},
+		{"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...), new(*codec.MalformedError)},
+		{"empty", nil, new(*codec.MalformedError)},
 	} {
 		_, _, err := DecodeRecord(c.b)
 		if !errors.As(err, c.kind) {
@@ -218,7 +207,7 @@ func TestM002_typed_errors(t *testing.T) {
 	}
 	tagged := append(bytes.Clone(good[:len(good)-1]), 1, 7, 2, 0xaa, 0xbb)
 	rec, _, err := DecodeRecord(tagged)
-	if err != nil || !reflect.DeepEqual(rec.(*TopicRecord).Unknown, Tags{{7, []byte{0xaa, 0xbb}}}) {
+	if err != nil || !reflect.DeepEqual(rec.(*TopicRecord).Unknown, codec.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
 		t.Errorf("%+v %v", rec, err)
 	}
 	if _, err := AppendRecord(nil, &TopicRecord{}, 1); !errors.As(err, new(*RecordVersionError)) {
@@ -227,7 +216,7 @@ func TestM002_typed_errors(t *testing.T) {
 	if _, err := DecodeControl(7, nil); !errors.As(err, new(*UnknownControlTypeError)) {
 		t.Error(err)
 	}
-	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: Tags{{9, []byte("raft")}}})
+	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: codec.Tags{{Number: 9, Value: []byte("raft")}}})
 	control, err := DecodeControl(ControlLeaderChange, body)
 	if err != nil || !bytes.Equal(AppendControl(nil, control), body) {
 		t.Errorf("a foreign tag did not survive: %+v %v", control, err)
@@ -249,9 +238,9 @@ func FuzzDecodeRecord(f *testing.F) {
 		}
 	}
 	for _, rec := range []Record{
-		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []UUID{{1}}, CordonedLogDirs: []UUID{}},
-		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []UUID{{1}}},
-		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: Tags{{77, []byte("x")}}},
+		&RegisterBrokerRecord{EndPoints: []Endpoint{{Name: "a", Host: "b", Port: 9}}, Features: []FeatureRange{{Name: "f"}}, Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{}},
+		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []kafka.UUID{{1}}},
+		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: codec.Tags{{Number: 77, Value: []byte("x")}}},
 	} {
 		b, err := AppendRecord(nil, rec, schemas[rec.RecordKey()].maxVersion)
 		if err != nil {

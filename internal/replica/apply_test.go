@@ -11,8 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -75,9 +77,9 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	}
 	n.img = metadata.EmptyImage()
 	d := metadata.NewDelta(n.img)
-	id := metadata.UUID{9}
+	id := kafka.UUID{9}
 	for _, r := range []metadata.Record{&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)}} {
+		&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
 		if err := d.Replay(r, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -166,7 +168,7 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	for i, name := range []string{"stays", "comes"} {
 		id := topicID(name)
 		for _, r := range []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id},
-			&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)}} {
+			&metadata.PartitionRecord{TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)}} {
 			if err := d.Replay(r, int64(i)); err != nil {
 				t.Fatal(err)
 			}
@@ -174,7 +176,7 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	}
 	n.img = d.Apply(9, 0)
 	n.m.Apply(n.img, d)
-	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != RoleLeader {
+	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != core.RoleLeader {
 		t.Error("something was lost")
 	}
 	if _, err := n.m.Partition("goes", 0); kind(err) != "3" {
@@ -193,7 +195,7 @@ func TestFirstDeltaAfterLoad(t *testing.T) {
 	}
 	n.start()
 	n.create("other", 1)
-	if p := n.partition("t"); p.Role().Kind != RoleLeader || p.Positions().End != 2 {
+	if p := n.partition("t"); p.Role().Kind != core.RoleLeader || p.Positions().End != 2 {
 		t.Errorf("%+v", p.Role())
 	}
 }
@@ -206,11 +208,11 @@ func TestReassignedAway(t *testing.T) {
 	n.mustProduce("t", 1)
 	p := n.partition("t")
 	c := metadata.NewPartitionChange(topicID("t"), 0)
-	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]metadata.UUID, 1)
+	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]kafka.UUID, 1)
 	n.replay(c)
 	_, err := n.m.Partition("t", 0)
-	var not *NotLeaderOrFollowerError
-	if !errors.As(err, &not) || not.Current != (LeaderAndEpoch{2, 1}) {
+	var not *core.NotLeaderOrFollowerError
+	if !errors.As(err, &not) || not.Current != (core.LeaderAndEpoch{Leader: 2, Epoch: 1}) {
 		t.Errorf("%v", err)
 	}
 	if _, _, err := p.AppendCoordinator(stamped(1, 0), -1, -1, CoordinatorAppend{}); kind(err) != "6" {
@@ -225,8 +227,8 @@ func TestLeaderless(t *testing.T) {
 	n.create("t", 1)
 	n.elect("t", -1)
 	r := n.produce("t", stamped(1, 0))
-	var not *NotLeaderOrFollowerError
-	if !errors.As(r.Err, &not) || not.Current != (LeaderAndEpoch{-1, 1}) {
+	var not *core.NotLeaderOrFollowerError
+	if !errors.As(r.Err, &not) || not.Current != (core.LeaderAndEpoch{Leader: -1, Epoch: 1}) {
 		t.Errorf("%v", r.Err)
 	}
 }
@@ -355,19 +357,19 @@ func TestReplicasAreToldWhereTheyAre(t *testing.T) {
 	t.Parallel()
 	type told struct {
 		partition int32
-		dir       metadata.UUID
+		dir       kafka.UUID
 	}
 	reports := make(chan told, 10)
-	one, two := metadata.UUID{1, 1}, metadata.UUID{2, 2}
+	one, two := kafka.UUID{1, 1}, kafka.UUID{2, 2}
 	n := newNode(t, func(o *Options) {
-		o.Directories = map[metadata.UUID]string{one: "/data", two: "/data2"}
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, dir metadata.UUID) { reports <- told{p, dir} }
+		o.Directories = map[kafka.UUID]string{one: "/data", two: "/data2"}
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, dir kafka.UUID) { reports <- told{p, dir} }
 		o.Usage = func(string) (int64, int64, error) { return 100, 40, nil }
 	})
 	id := topicID("t")
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []metadata.UUID{one}},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []metadata.UUID{metadata.DirUnassigned}})
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{one}},
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 1, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: []kafka.UUID{kafka.DirUnassigned}})
 	n.mustProduce("t", 5)
 	if r := <-reports; r != (told{1, one}) || len(reports) != 0 {
 		t.Errorf("%+v and %d more", r, len(reports))
@@ -394,7 +396,7 @@ func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
 	lived := metadata.NewPartitionChange(id, 0)
 	lived.Leader = 1
 	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id},
-		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]metadata.UUID, 1)},
+		&metadata.PartitionRecord{TopicID: id, PartitionID: 0, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1)},
 		lived)
 	_, err := n.m.Partition("t", 0)
 	var storage *log.StorageError
@@ -413,20 +415,20 @@ func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
 // TestALogThatCannotBeOpenedIsReportedLost: its partition answers with the reason, the others work, and the controller is told.
 func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	t.Parallel()
-	lost := make(chan metadata.UUID, 10)
+	lost := make(chan kafka.UUID, 10)
 	n := newNode(t)
 	n.create("t", 2)
 	n.mustProduce("t", 2)
 	n.m.Close(context.Background(), -1)
 	n.start(func(o *Options) {
-		o.DirectoryAssigned = func(_ metadata.UUID, _ int32, dir metadata.UUID) { lost <- dir }
+		o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) { lost <- dir }
 	})
 	t1, _ := n.img.Topic("t")
 	p0, _ := t1.Partition(0)
 	n.m.notOpened(assignment{t1, p0}, &log.CorruptError{Dir: "/data/t-0", Err: errors.New("epochs fall")})
 	_, err := n.m.Partition("t", 0)
 	var corrupt *log.CorruptError
-	if !errors.As(err, &corrupt) || <-lost != metadata.DirLost {
+	if !errors.As(err, &corrupt) || <-lost != kafka.DirLost {
 		t.Errorf("%v", err)
 	}
 	n.m.Apply(n.img, nil)
@@ -456,7 +458,7 @@ func TestClosedManager(t *testing.T) {
 		"list": n.m.ListOffsets(ListOffsetsRequest{Version: 1, Partitions: []ListOffsetsPartition{{Topic: "t", Timestamp: -1}}})[0].Err,
 		"err":  p.Err(),
 	} {
-		if !errors.Is(err, ErrClosed) {
+		if !errors.Is(err, core.ErrClosed) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -468,8 +470,8 @@ func TestACorruptLogIsGivenUp(t *testing.T) {
 	t.Parallel()
 	lost := make(chan int32, 10)
 	n := newNode(t, func(o *Options) {
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, dir metadata.UUID) {
-			if dir == metadata.DirLost {
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, dir kafka.UUID) {
+			if dir == kafka.DirLost {
 				lost <- p
 			}
 		}
@@ -518,29 +520,29 @@ func TestACorruptLogIsGivenUp(t *testing.T) {
 // sync is made, and one that lies in another directory after all is found there.
 func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	t.Parallel()
-	here, gone := metadata.UUID{1, 1}, metadata.UUID{2, 2}
+	here, gone := kafka.UUID{1, 1}, kafka.UUID{2, 2}
 	told := make(chan int32, 10)
 	with := func(o *Options) {
-		o.Directories = map[metadata.UUID]string{here: "/data"}
-		o.DirectoryAssigned = func(_ metadata.UUID, p int32, _ metadata.UUID) { told <- p }
+		o.Directories = map[kafka.UUID]string{here: "/data"}
+		o.DirectoryAssigned = func(_ kafka.UUID, p int32, _ kafka.UUID) { told <- p }
 	}
 	n := newNode(t, with)
 	id := topicID("t")
-	part := func(p int32, isr []int32, dir metadata.UUID) *metadata.PartitionRecord {
+	part := func(p int32, isr []int32, dir kafka.UUID) *metadata.PartitionRecord {
 		return &metadata.PartitionRecord{TopicID: id, PartitionID: p, Replicas: []int32{1, 2}, ISR: isr, Leader: -1, PartitionEpoch: 3,
-			Directories: []metadata.UUID{dir, {9}}}
+			Directories: []kafka.UUID{dir, {9}}}
 	}
-	if _, err := n.m.o.Dirs.Create(log.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
+	if _, err := n.m.o.Dirs.Create(kafka.TopicPartition{Topic: "t", Partition: 3}, id, log.Config{}, "", true); err != nil {
 		t.Fatal(err)
 	}
 	eligible, lastKnown := part(5, nil, gone), part(6, nil, gone)
 	eligible.EligibleLeaderReplicas, lastKnown.LastKnownELR = []int32{1}, []int32{1}
-	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, metadata.DirLost),
-		part(3, []int32{1}, gone), part(4, []int32{1}, metadata.DirMigrating), eligible, lastKnown)
+	n.replay(&metadata.TopicRecord{Name: "t", TopicID: id}, part(0, []int32{1}, gone), part(1, []int32{2}, gone), part(2, []int32{1, 2}, kafka.DirLost),
+		part(3, []int32{1}, gone), part(4, []int32{1}, kafka.DirMigrating), eligible, lastKnown)
 	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
 		var storage *log.StorageError
-		if errors.Is(err, ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
+		if errors.Is(err, core.ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
 			t.Errorf("t-%d: %v", p, err)
 		}
 	}
@@ -583,7 +585,7 @@ func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	n.partition("t").shrinkISR(time.Now().Add(time.Hour))
-	(<-n.altered).done(AlterAccepted, LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
+	(<-n.altered).done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	n.replay(&metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2")})
 	n.setISR("t", 1)

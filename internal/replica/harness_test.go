@@ -12,9 +12,11 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -40,8 +42,8 @@ type node struct {
 
 // altered is an AlterPartition the manager asked for.
 type altered struct {
-	change AlterPartition
-	done   func(AlterOutcome, LeaderAndISR)
+	change core.AlterPartition
+	done   func(core.AlterOutcome, core.LeaderAndISR)
 }
 
 // bytesLogger collects log lines.
@@ -98,7 +100,7 @@ func (n *node) start(with ...func(*Options)) {
 			}
 			return TopicConfig{MinISR: 1}
 		},
-		AlterPartition: func(_ metadata.UUID, c AlterPartition, done func(AlterOutcome, LeaderAndISR)) {
+		AlterPartition: func(_ kafka.UUID, c core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 			n.altered <- altered{c, done}
 		},
 	}
@@ -126,8 +128,8 @@ func (n *node) replay(records ...metadata.Record) {
 	n.m.Apply(n.img, d)
 }
 
-func topicID(name string) metadata.UUID {
-	var id metadata.UUID
+func topicID(name string) kafka.UUID {
+	var id kafka.UUID
 	copy(id[1:], name)
 	return id
 }
@@ -138,7 +140,7 @@ func (n *node) create(topic string, partitions int32, replicas ...int32) {
 	n.createWithID(topic, topicID(topic), partitions, replicas...)
 }
 
-func (n *node) createWithID(topic string, id metadata.UUID, partitions int32, replicas ...int32) {
+func (n *node) createWithID(topic string, id kafka.UUID, partitions int32, replicas ...int32) {
 	n.t.Helper()
 	if len(replicas) == 0 {
 		replicas = []int32{1}
@@ -146,7 +148,7 @@ func (n *node) createWithID(topic string, id metadata.UUID, partitions int32, re
 	records := []metadata.Record{&metadata.TopicRecord{Name: topic, TopicID: id}}
 	for p := range partitions {
 		records = append(records, &metadata.PartitionRecord{PartitionID: p, TopicID: id, Replicas: replicas, ISR: replicas,
-			Leader: replicas[0], Directories: make([]metadata.UUID, len(replicas))})
+			Leader: replicas[0], Directories: make([]kafka.UUID, len(replicas))})
 	}
 	n.replay(records...)
 }
@@ -248,7 +250,7 @@ func (n *node) partition(topic string) *Partition {
 
 // consume is a raw consumer's request for partition 0 of topic t.
 func consume(offset int64, last, current int32) FetchRequest {
-	return FetchRequest{ReplicaID: ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+	return FetchRequest{ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
 		Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: current, FetchOffset: offset, LastFetchedEpoch: last,
 			LogStartOffset: -1, MaxBytes: 1 << 20}}}
 }
@@ -298,4 +300,26 @@ func (n *node) openDirs(o *Options) {
 		n.t.Fatal(err)
 	}
 	o.Dirs = dirs
+}
+
+// kind returns the protocol error code of err as text, or its message if it has none.
+func kind(err error) string {
+	for _, k := range []struct {
+		err  error
+		name string
+	}{
+		{core.ErrOffsetOutOfRange, "1"}, {core.ErrUnknownTopicOrPartition, "3"}, {core.ErrNotLeaderOrFollower, "6"}, {core.ErrTimedOut, "7"},
+		{core.ErrNotEnoughReplicas, "19"}, {core.ErrNotEnoughReplicasAfterAppend, "20"}, {core.ErrInvalidRequiredAcks, "21"},
+		{core.ErrUnsupportedTimestamp, "35"}, {core.ErrDuplicatePartition, "42"}, {core.ErrPolicyViolation, "44"}, {core.ErrFencedLeaderEpoch, "74"},
+		{core.ErrUnknownLeaderEpoch, "75"}, {core.ErrOffsetNotAvailable, "78"}, {core.ErrUnknownTopicID, "100"}, {core.ErrInconsistentTopicID, "103"},
+		{core.ErrOffsetMovedToTieredStorage, "109"},
+	} {
+		if errors.Is(err, k.err) {
+			return k.name
+		}
+	}
+	if err == nil {
+		return "0"
+	}
+	return err.Error()
 }

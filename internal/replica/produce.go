@@ -1,18 +1,22 @@
 package replica
 
 import (
+	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // ProducePartition is what a Produce request holds for one partition: one record batch.
 type ProducePartition struct {
 	Topic     string
-	TopicID   metadata.UUID // zero: the topic is named only by Topic
+	TopicID   kafka.UUID // zero: the topic is named only by Topic
 	Partition int32
 	// Records may be changed in place (base offset, leader epoch); it is not used once Produce has returned.
 	Records []byte
@@ -40,7 +44,7 @@ type ProduceRequest struct {
 // LogStartOffset is known when the record was written but not acknowledged.
 type ProduceResult struct {
 	Topic          string
-	TopicID        metadata.UUID
+	TopicID        kafka.UUID
 	Partition      int32
 	BaseOffset     int64
 	LastOffset     int64
@@ -93,10 +97,13 @@ func (d *DelayedProduce) Throttle() time.Duration { return d.throttle }
 func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	d := &DelayedProduce{done: closedChan, m: m, results: make([]ProduceResult, len(req.Partitions))}
 	o := log.AppendOptions{Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2}
-	epochsSynced := false
+	epochsSynced, recordErrors := false, record.MaxRecordErrors
 	for i := range req.Partitions {
 		size := len(req.Partitions[i].Records)
 		p, info := d.append(&req, i, o)
+		if err := d.results[i].Err; err != nil {
+			recordErrors -= limitRecordErrors(err, max(recordErrors, 1))
+		}
 		m.traffic.all.produced(&d.results[i], size, info.Duplicate)
 		if p != nil {
 			p.traffic.produced(&d.results[i], size, info.Duplicate)
@@ -133,9 +140,9 @@ func (m *Manager) syncEpochs(partitions []ProducePartition) {
 func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions) (p *Partition, info log.AppendInfo) {
 	in, out := &req.Partitions[i], &d.results[i]
 	*out = ProduceResult{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition,
-		BaseOffset: NoOffset, LastOffset: NoOffset, LogAppendTime: -1, LogStartOffset: NoOffset}
+		BaseOffset: core.NoOffset, LastOffset: core.NoOffset, LogAppendTime: -1, LogStartOffset: core.NoOffset}
 	if req.Acks < -1 || req.Acks > 1 {
-		out.Err = ErrInvalidRequiredAcks
+		out.Err = core.ErrInvalidRequiredAcks
 		return nil, info
 	}
 	if p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition); out.Err != nil {
@@ -146,7 +153,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 		return p, info
 	}
 	o.Guard = in.guard
-	info, role, err := p.append(in.Records, req.Acks == -1, NoEpoch, o)
+	info, role, err := p.append(in.Records, req.Acks == -1, core.NoEpoch, o)
 	if err != nil {
 		out.Err = err
 		return p, log.AppendInfo{}
@@ -181,7 +188,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 	// The timer starts last, so it never finds a watch that is yet to be added.
 	if !d.m.purgatory.enter() {
 		for _, a := range d.pending {
-			a.result.settle(ErrTimedOut)
+			a.result.settle(core.ErrTimedOut)
 		}
 		close(d.done)
 		return
@@ -212,7 +219,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 func (r *ProduceResult) settle(err error) {
 	if err != nil {
 		r.Err = err
-		r.BaseOffset, r.LastOffset, r.LogAppendTime = NoOffset, NoOffset, -1
+		r.BaseOffset, r.LastOffset, r.LogAppendTime = core.NoOffset, core.NoOffset, -1
 	}
 }
 
@@ -227,7 +234,7 @@ func (a *pendingAck) wake() {
 			return
 		}
 		if err == nil {
-			err = ErrTimedOut
+			err = core.ErrTimedOut
 		}
 	}
 	a.d.mu.Lock()
@@ -275,6 +282,23 @@ func (d *DelayedProduce) expireLocked(count func()) {
 			}
 		}
 		count()
-		a.finish(ErrTimedOut)
+		a.finish(core.ErrTimedOut)
 	}
+}
+
+// limitRecordErrors keeps at most limit of the per-record errors in err and returns their number. They can take a
+// hundred times the size of a compressed batch, so the partitions of a request share one limit.
+func limitRecordErrors(err error, limit int) int {
+	var records *[]record.RecordError
+	if invalid, ok := errors.AsType[*record.InvalidTimestampError](err); ok {
+		records = &invalid.Records
+	} else if invalid, ok := errors.AsType[*record.InvalidRecordError](err); ok {
+		records = &invalid.Records
+	} else {
+		return 0
+	}
+	if len(*records) > limit {
+		*records = slices.Clone((*records)[:limit])
+	}
+	return len(*records)
 }

@@ -3,7 +3,9 @@ package replica
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/replica/core"
 )
 
 // TxnVerification is a question to the coordinator of a transaction: are these partitions part of it?
@@ -13,13 +15,7 @@ type TxnVerification struct {
 	ProducerEpoch   int16
 	// Add asks the coordinator to make them part of it (transaction.version 2) instead of looking whether they are.
 	Add        bool
-	Partitions []TxnPartition
-}
-
-// TxnPartition names a partition of a transaction.
-type TxnPartition struct {
-	Topic     string
-	Partition int32
+	Partitions []kafka.TopicPartition
 }
 
 // txnV2Produce is the first version of Produce whose producers leave it to the broker to add partitions to their
@@ -44,7 +40,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 			batches = make([]record.Batch, len(req.Partitions))
 			v.ProducerID, v.ProducerEpoch = batch.ProducerID(), batch.ProducerEpoch()
 		} else if batch.ProducerID() != v.ProducerID || batch.ProducerEpoch() != v.ProducerEpoch {
-			return ErrSeveralProducers
+			return core.ErrSeveralProducers
 		}
 		batches[i] = batch
 	}
@@ -56,7 +52,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		in := &req.Partitions[i]
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
 		if err == nil {
-			err = p.Role().Check(NoEpoch, false, true)
+			err = p.Role().Check(core.NoEpoch, false, true)
 		}
 		if err == nil {
 			in.guard, err = p.log().GuardTxn(batch, v.Add)
@@ -64,7 +60,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		in.refused = err
 		if in.guard.Held() {
 			asked = append(asked, in)
-			v.Partitions = append(v.Partitions, TxnPartition{Topic: p.topic, Partition: p.id})
+			v.Partitions = append(v.Partitions, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
 		}
 	}
 	if len(asked) == 0 {
@@ -83,7 +79,7 @@ func (m *Manager) verifyTxn(ctx context.Context, v TxnVerification) []error {
 	}
 	answers := make([]error, len(v.Partitions))
 	for i := range answers {
-		answers[i] = ErrTxnUnverified
+		answers[i] = core.ErrTxnUnverified
 	}
 	return answers
 }

@@ -54,8 +54,9 @@ func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopic
 		return t
 	}
 	t.NumPartitions, t.ReplicationFactor = created.NumPartitions, created.ReplicationFactor
-	t.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(created.Configs))
-	for _, entry := range created.Configs {
+	configs := created.Configs()
+	t.Configs = make([]kmsg.CreateTopicsResponseTopicConfig, 0, len(configs))
+	for _, entry := range configs {
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
 		c.Name, c.Value, c.ReadOnly, c.Source, c.IsSensitive = entry.Name, entry.Value, entry.ReadOnly, int8(entry.Source), entry.Sensitive
 		t.Configs = append(t.Configs, c)

@@ -7,18 +7,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// What a Fetch that waits for records holds, about, in bytes.
-const (
-	fetchParked          = 2 << 10
-	fetchParkedPartition = 512
-)
+// fetchCost estimates the memory in bytes of a Fetch in progress, without the partitions that its session adds.
+func fetchCost(r *Request) int64 {
+	entries := len(r.Fetch.ForgottenTopics)
+	for i := range r.Fetch.Topics {
+		entries += max(1, len(r.Fetch.Topics[i].Partitions))
+	}
+	return int64(requestCost + r.Size + entries*partitionCost)
+}
 
 // handleFetch reads records for one Fetch. They stay in their files until the answer
 // is on the socket.
@@ -28,12 +33,29 @@ const (
 // v15 replica state. v16 leaders' addresses (KIP-951).
 func (a *brokerAPI) handleFetch(r *Request) Response {
 	req := r.Fetch
+	sessions := a.sessions
+	if r.fromBroker() {
+		sessions = a.brokerSessions
+	}
+	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*partitionCost
+	if err := r.hold(cost, true); err != nil {
+		return CloseConnection(err)
+	}
+	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
-	if session, err := a.sessions.begin(req); err != nil {
+	if session, err := sessions.begin(req); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
 	} else {
 		release = a.fetch(r, req, resp, session)
+	}
+	// The read results, about half of the cost, stay in memory until the response is sent.
+	if !r.trySending(cost/2 + int64(resp.BufferSize())) {
+		resp.NoCopy = true
+		if err := r.awaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+			release()
+			return CloseConnection(err)
+		}
 	}
 	frame, err := resp.Append(r.CorrelationID)
 	if err != nil {
@@ -47,15 +69,12 @@ func (a *brokerAPI) handleFetch(r *Request) Response {
 func (a *brokerAPI) fetch(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
 	targets, refused := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
-		ReplicaID: max(req.ReplicaID, replica.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
+		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes), MaxWait: time.Duration(req.MaxWaitMillis) * time.Millisecond,
-		Isolation: replica.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
+		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
 	}
 	if len(refused) > 0 {
 		query.MaxWait = 0 // an error is news: it does not wait for records of others
-	}
-	if query.MaxWait > 0 && !r.Park(fetchParked+int64(len(session.targets))*fetchParkedPartition) {
-		query.MaxWait = 0 // it may answer with less than was asked for at any time
 	}
 	result := a.Replicas.Fetch(r.Context(), query)
 	a.fetchResponse(r, req, resp, session, refused, result)
@@ -106,7 +125,7 @@ func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetc
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
-				Topic: name, TopicID: metadata.UUID(t.topicID), Partition: t.partition, CurrentLeaderEpoch: t.currentLeaderEpoch,
+				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition, CurrentLeaderEpoch: t.currentLeaderEpoch,
 				FetchOffset: t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch, LogStartOffset: t.logStartOffset, MaxBytes: int(t.maxBytes),
 			})
 		}
@@ -185,7 +204,7 @@ func fillFetchPartition(p *wire.FetchResponsePartition, f *replica.FetchedPartit
 	if f.Records.Length > 0 {
 		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
 	}
-	if replica.Isolation(req.IsolationLevel) == replica.ReadCommitted {
+	if core.Isolation(req.IsolationLevel) == core.ReadCommitted {
 		p.AbortedTransactions = abortedOf(f.AbortedTxns)
 	}
 }
@@ -202,14 +221,14 @@ func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedT
 
 // currentLeader is the leader that an error knows of: those of a wrong or fenced
 // leader carry it.
-func currentLeader(err error) (replica.LeaderAndEpoch, bool) {
-	var elsewhere *replica.NotLeaderOrFollowerError
-	var fenced *replica.FencedLeaderEpochError
+func currentLeader(err error) (core.LeaderAndEpoch, bool) {
+	var elsewhere *core.NotLeaderOrFollowerError
+	var fenced *core.FencedLeaderEpochError
 	switch {
 	case errors.As(err, &elsewhere):
 		return elsewhere.Current, true
 	case errors.As(err, &fenced):
 		return fenced.Current, true
 	}
-	return replica.LeaderAndEpoch{}, false
+	return core.LeaderAndEpoch{}, false
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -31,9 +31,6 @@ func (a *brokerAPI) readLedger(r *Request, asked []byte) ([]byte, error) {
 	var after ledger.ID
 	if json.Unmarshal(asked, &after) != nil {
 		return nil, kerr.InvalidRequest
-	}
-	if err := r.takeTurn(); err != nil {
-		return nil, err
 	}
 	if after == (ledger.ID{}) {
 		a.createLedgerTopic() // at first use, as the other internal topics
@@ -54,7 +51,7 @@ func (r *Request) actor() string { return ledger.Client(r.ClientID, r.ClientAddr
 
 // tellOutOfRange tells that a consumer's fetch failed, if that was for its offset: a reset is what follows.
 func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
-	var out *replica.OffsetOutOfRangeError
+	var out *core.OffsetOutOfRangeError
 	if !errors.As(err, &out) {
 		return
 	}
@@ -130,15 +127,15 @@ func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
 			}
 		}
 	case *kmsg.AlterPartitionAssignmentsResponse:
-		wanted := map[log.TopicPartition][]int32{}
+		wanted := map[kafka.TopicPartition][]int32{}
 		for _, t := range r.Msg.(*kmsg.AlterPartitionAssignmentsRequest).Topics {
 			for _, p := range t.Partitions {
-				wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
+				wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
 			}
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
-				if replicas := wanted[log.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
+				if replicas := wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
 					done(p.ErrorCode, ledger.ReassignmentRequested, t.Topic, &p.Partition, ledger.AdminInfo{Replicas: replicas})
 				} else {
 					done(p.ErrorCode, ledger.ReassignmentCancelled, t.Topic, &p.Partition, ledger.AdminInfo{})

@@ -1,9 +1,10 @@
 package txn
 
 import (
-	"regexp"
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // A Description is one transactional id as DescribeTransactions shows it.
@@ -16,8 +17,8 @@ type Description struct {
 	LastUpdate    int64
 	ProducerID    int64
 	ProducerEpoch int16
-	Partitions    []TopicPartition // while markers are out, those without one
-	Client        Client           // the zero value: not known
+	Partitions    []kafka.TopicPartition // while markers are out, those without one
+	Client        Client                 // the zero value: not known
 }
 
 // Describe shows an id as it is committed.
@@ -37,10 +38,9 @@ func (s *Shard) Describe(id string) Description {
 // A Filter chooses transactional ids to list; what it does not say chooses all.
 type Filter struct {
 	States      []State
-	NoState     bool // states were named, and none of them exists
-	ProducerIDs []int64
+	NoState     bool          // states were named, and none of them exists
+	ProducerIDs []int64       // sorted
 	Duration    time.Duration // of the transaction, at least; negative: any
-	Pattern     *regexp.Regexp
 }
 
 // A Listed is one transactional id in a list.
@@ -55,11 +55,11 @@ func (s *Shard) List(now time.Time, f Filter) []Listed {
 	var listed []Listed
 	s.ids.CommittedKeys(func(id string) {
 		m, _ := s.ids.Committed(id)
+		_, producerListed := slices.BinarySearch(f.ProducerIDs, m.ProducerID)
 		switch {
 		case f.NoState, len(f.States) > 0 && !slices.Contains(f.States, m.State):
-		case len(f.ProducerIDs) > 0 && !slices.Contains(f.ProducerIDs, m.ProducerID):
+		case len(f.ProducerIDs) > 0 && !producerListed:
 		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds(): // of none (-1) it is very long, as in Kafka
-		case f.Pattern != nil && !f.Pattern.MatchString(id):
 		default:
 			listed = append(listed, Listed{id, m.ProducerID, m.State})
 		}

@@ -3,6 +3,7 @@ package txn
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/shard"
 )
 
@@ -12,7 +13,7 @@ type AddRequest struct {
 	ProducerID    int64
 	ProducerEpoch int16
 	Version       int16 // what the client works by: Version0 or Version2
-	Partitions    []TopicPartition
+	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
 	Client        Client // nobody, if a broker asks
 }
@@ -65,6 +66,11 @@ func (s *Shard) AddPartitions(now time.Time, to shard.ReplyTo, req AddRequest) E
 		next.Partitions = union(m.Partitions, req.Partitions)
 	} else {
 		next.Partitions, next.Start = union(nil, req.Partitions), next.LastUpdate
+	}
+	if !s.admits(next.client, idBytes(req.ID, next)-idBytes(req.ID, m)) {
+		// Retriable: partitions are freed when other transactions end.
+		fx.ReplyAfterCommit(to, &AddReply{Err: ErrConcurrentTransactions})
+		return fx
 	}
 	fx.Append(s.record(req.ID, next))
 	fx.ReplyAfterCommit(to, &AddReply{})

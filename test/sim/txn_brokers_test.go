@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/shard"
@@ -59,7 +60,7 @@ func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
 }
 
 // verify is what the leader of a partition does before the first write of a transaction: it asks the coordinator.
-func (w *pipeline) verify(p *partition, by producer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
+func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
 	leader := p.log
 	if leader == nil {
 		reply(errRetry)
@@ -89,14 +90,14 @@ func (w *pipeline) verify(p *partition, by producer, take func() (log.TxnGuard, 
 }
 
 // produce is Produce at the leader.
-func (w *pipeline) produce(p *partition, by producer, b record.Batch, reply func(error)) {
+func (w *pipeline) produce(p *partition, by txnProducer, b record.Batch, reply func(error)) {
 	w.verify(p, by, func() (log.TxnGuard, error) { return p.log.GuardTxn(b, by.v2()) }, reply, func(guard log.TxnGuard) {
 		p.write(b, log.AppendOptions{Guard: guard}, reply)
 	})
 }
 
 // commitOffsets is TxnOffsetCommit at the group's coordinator.
-func (w *pipeline) commitOffsets(by producer, req *kmsg.TxnOffsetCommitRequest, reply func(error)) {
+func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitRequest, reply func(error)) {
 	h := w.groups
 	w.verify(h.partition, by, func() (log.TxnGuard, error) { return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2()) }, reply, func(guard log.TxnGuard) {
 		h.flush()
@@ -129,7 +130,7 @@ func (w *pipeline) sendMarker(m txn.Marker, p *partition) {
 		switch {
 		case !reigns():
 		case err == nil:
-			h.shard.MarkersWritten(w.now, m, []txn.TopicPartition{p.name})
+			h.shard.MarkersWritten(w.now, m, []kafka.TopicPartition{p.name})
 		case errors.Is(err, errRetry):
 			w.count("markers: sent again")
 			h.later(100*time.Millisecond, func() { w.sendMarker(m, p) })
