@@ -125,7 +125,17 @@ func members(voters []Voter) string {
 // Heard takes what a controller with that identity stated.
 func (f *Formation) Heard(from Identity, st Statement) {
 	stated, formed := st.Voters, st.Formed
-	if !slices.Contains(f.ids, from.NodeID) || from.NodeID == f.self().VoterID {
+	me := f.self()
+	if from.NodeID == me.VoterID {
+		return
+	}
+	if !slices.Contains(f.ids, from.NodeID) {
+		// A voter that was added later takes no part in forming, but may be the only one that knows the old directory.
+		voters, _ := decodeVoters(stated)
+		old := func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID != me.VoterDirectoryID }
+		if formed && slices.ContainsFunc(voters, old) {
+			f.refused = &EmptiedDiskError{Self: me, Voter: from.NodeID}
+		}
 		return
 	}
 	one, ok := st.Who(from)
@@ -150,7 +160,6 @@ func (f *Formation) Heard(from Identity, st Statement) {
 		}
 	}
 	f.voters[from.NodeID] = next
-	me := f.self()
 	// One that has formed none, or whose set cannot be read, says nothing about this disk.
 	if formed && len(next.stated) > 0 && !slices.ContainsFunc(next.stated, func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID }) {
 		f.refused = &EmptiedDiskError{Self: me, Voter: from.NodeID}
