@@ -59,7 +59,11 @@ func systemMemoryLimit(root fs.FS) int64 {
 const connectionMemory = 64 << 10
 
 // memoryBudgets are the bounds, in bytes, of the memory that clients can make a node use.
-type memoryBudgets struct{ requests, response, groups, transactions, sessions int64 }
+type memoryBudgets struct {
+	requests, response             int64 // for a single one
+	stage                          int64 // for all requests in one stage of processing
+	groups, transactions, sessions int64
+}
 
 // newMemoryBudgets returns the configured bounds. Defaults are lowered to fit a process limited to limit bytes.
 func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
@@ -75,7 +79,8 @@ func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
 		groups:   setting("group.coordinator.max.bytes", limit/8),
 		sessions: setting("max.incremental.fetch.session.cache.bytes", limit/32),
 	}
-	if b.requests <= 0 {
+	if b.stage = b.requests; b.requests <= 0 {
+		b.stage = min(server.DefaultRequestMemory, limit/16)
 		b.requests = min(server.DefaultRequestMemory, limit/8)
 	}
 	b.transactions = b.groups / 4

@@ -187,7 +187,7 @@ func (n *node) listen() error {
 			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeController))
 		}
 	}
-	opts.MaxResponse = n.memory().response
+	opts.MaxResponse, opts.BudgetSize = n.memory().response, n.memory().stage
 	opts.MaxSockets = min(opts.MaxSockets, int(memoryLimit()/connectionMemory))
 	n.server = server.New(opts)
 	if err := n.server.Start(); err != nil {

@@ -29,7 +29,7 @@ var coreDefs = []Def{
 	{Name: "num.io.threads", Type: Int, Default: new("8"), Check: atLeast(1), Scope: ClusterWide, Support: jvmTuning, Doc: "Threads for requests; Go's scheduler decides here."},
 	{Name: "num.network.threads", Type: Int, Default: new("3"), Check: atLeast(1), Scope: ClusterWide, Support: jvmTuning, Doc: "Threads for connections; Go's scheduler decides here."},
 	{Name: "process.roles", Type: List, Default: new("broker,controller"), Check: oneOf("broker", "controller"), Doc: "What this node is: broker, controller, or both. Stele's default is both."},
-	{Name: "queued.max.request.bytes", Type: Long, Default: new("-1"), Check: eitherOrBetween(-1, 1, 1<<40), Doc: "Size of the memory budgets for receiving, decoding and handling requests and for sending responses; -1 means 64 MiB, or an eighth of the process's memory limit if that is less."},
+	{Name: "queued.max.request.bytes", Type: Long, Default: new("-1"), Check: eitherOrBetween(-1, 1, 1<<40), Doc: "Size of the memory budgets for receiving, decoding and handling requests and for sending responses; -1 means 64 MiB, or a sixteenth of the process's memory limit if that is less."},
 	{Name: "queued.max.requests", Type: Int, Default: new("500"), Check: atLeast(1), Support: jvmTuning, Doc: "Requests waiting at once before connections are no longer read."},
 	{Name: "request.timeout.ms", Type: Int, Default: new("30000"), Check: atLeast(1), Doc: "Longest wait for an answer to a request that this node sends."},
 	{Name: "unclean.leader.election.enable", Type: Boolean, Default: new("false"), Scope: ClusterWide, Doc: "Default of the topic setting unclean.leader.election.enable."},

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -144,6 +145,14 @@ func (r *Request) releaseRequest() {
 	r.handling.release()
 	r.conn.allowanceUsed.Add(-r.allowance)
 	r.handling, r.allowance = nil, 0
+}
+
+// collectBefore runs the garbage collector before an allocation of n bytes under g, if n is a large part of the budget
+// and more such requests are queued. Served back to back, they would allocate faster than their memory is reclaimed.
+func (c *conn) collectBefore(n int64, g *grant) {
+	if n > max(c.srv.opts.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
+		runtime.GC()
+	}
 }
 
 // A transfer is too slow if, in slowPeriods consecutive periods of rateInterval, it ran at a rate at which it would

@@ -121,7 +121,7 @@ func (g *grant) take(ctx context.Context, n int64, check func() error) error {
 		l.preempt(n)
 		select {
 		case <-g.ready:
-			return nil
+			return check() // the client may have left since the last check
 		case <-ticker.C:
 			err = check()
 		case <-ctx.Done():

@@ -7,7 +7,6 @@ import (
 	"math"
 	"net"
 	"os"
-	"runtime"
 	"syscall"
 	"time"
 
@@ -81,9 +80,7 @@ func (c *conn) readBody(r *Request) error {
 	if err := r.admitted.take(c.ctx, cost, c.checkPeer); err != nil {
 		return err
 	}
-	if cost > DefaultRequestMemory {
-		runtime.GC() // the previous request of this size may not have been collected yet
-	}
+	c.collectBefore(cost/2, r.admitted) // the cost is a worst case
 	return c.fill(r, r.Size)
 }
 
@@ -108,6 +105,7 @@ func (c *conn) awaitBody(r *Request) error {
 			return c.checkPeer()
 		})
 		if err == nil {
+			c.collectBefore(memory, r.receiving)
 			stop := c.enforceRate(r.receiving, &c.bytesRead, r.Size)
 			err = c.fill(r, n)
 			stop()

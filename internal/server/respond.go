@@ -45,6 +45,7 @@ func (c *conn) writeMessage(r *Request) error {
 	if err := r.awaitSending(size); err != nil {
 		return err
 	}
+	c.collectBefore(size, r.sending)
 	buf := wire.NewBuffer(int(size))
 	defer buf.Release()
 	buf.B = appendAnswer(buf.B, r, r.resp.msg)

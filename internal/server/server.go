@@ -36,6 +36,8 @@ type Options struct {
 	IsBroker func(wire.BrokerIdentity) bool
 	// MaxResponse limits the memory of one describe or list response, in bytes. It is at least RequestMemory.
 	MaxResponse int64
+	// BudgetSize, in bytes, scales the budgets without changing the largest request; default RequestMemory.
+	BudgetSize int64
 
 	MaxRequest                int                      // socket.request.max.bytes
 	RequestMemory             int64                    // queued.max.request.bytes; 0 or less: DefaultRequestMemory
@@ -72,6 +74,7 @@ func (o Options) withDefaults() Options {
 		o.RequestMemory = DefaultRequestMemory
 	}
 	o.RequestMemory = min(o.RequestMemory, math.MaxInt64/4) // sums of sizes must not overflow
+	setDefault(&o.BudgetSize, o.RequestMemory)
 	o.MaxResponse = max(o.MaxResponse, o.RequestMemory, mediumClass)
 	if o.IsBroker == nil {
 		o.IsBroker = func(wire.BrokerIdentity) bool { return false }
@@ -132,7 +135,7 @@ func New(o Options) *Server {
 		wire.ScopeBroker: newConnectionQuota(*s.opts.Limits), wire.ScopeController: newConnectionQuota(*s.opts.Limits),
 	}
 	s.log = s.opts.Logger
-	s.traffic = newTraffic(s.opts.RequestMemory)
+	s.traffic = newTraffic(s.opts.BudgetSize)
 	s.metrics = newMetrics()
 	s.opts.Handlers = append([]Handler{s.apiVersions()}, s.opts.Handlers...)
 	s.handlersFor(wire.ScopeBroker)

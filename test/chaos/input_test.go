@@ -56,8 +56,9 @@ func TestMemoryUnderBadInput(t *testing.T) {
 		{"20 MB Metadata", 4, func(i int) error { return n.spit(topics) }},
 		{"20 MB OffsetCommit", 4, func(i int) error { return n.spit(offsets) }},
 		{"1 MB Metadata", 50, func(i int) error { return n.spit(fewerTopics) }},
-		{"200 KB OffsetCommit", 100, func(i int) error { return n.spit(fewerOffsets) }},
 		{"half a 20 MB Produce, held open", 50, func(i int) error { return n.spit(half) }},
+		// Last, because the node is still serving these after their clients have left.
+		{"200 KB OffsetCommit", 100, func(i int) error { return n.spit(fewerOffsets) }},
 	}
 	for _, attack := range attacks {
 		t.Run(attack.name, func(t *testing.T) {
