@@ -49,7 +49,7 @@ func cutOff(t *testing.T, nodes []*node, first, all int) *cut {
 		o, ok := ends.Lookup(c.topic, 0)
 		return err == nil && ok && o.Offset == int64(first)
 	})
-	c.node(c.behind).kill()
+	c.node(c.behind).Kill()
 	produced(t, c.client, c.topic, 1, first, all-first)
 	eventually(t, "the replica to be out of sync", func() bool { return len(c.detail().ISR) == 1 })
 	return c
@@ -70,9 +70,8 @@ func (c *cut) detail() kadm.PartitionDetail {
 // elect kills the leader and starts the other again, which then leads with its shorter log.
 func (c *cut) elect() {
 	c.t.Helper()
-	c.node(c.leader).kill()
-	stele, _ := built()
-	if err := c.node(c.behind).launch(stele); err != nil {
+	c.node(c.leader).Kill()
+	if err := c.node(c.behind).launch(); err != nil {
 		c.t.Fatal(err)
 	}
 	eventually(c.t, "an unclean election", func() bool { return int(c.detail().Leader) == c.behind })
@@ -218,13 +217,12 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 			}
 		}}
 	a, b := join1(t, o, y), join1(t, o, y)
-	stele, _ := built()
 	for i, n := range nodes {
 		produced(t, client, topic, 4, 200*i, 100)
-		n.kill()
+		n.Kill()
 		produced(t, client, topic, 4, 200*i+100, 100)
 		eventually(t, fmt.Sprintf("the records of round %d", i), func() bool { return y.all(200 * (i + 1)) })
-		if err := n.launch(stele); err != nil {
+		if err := n.launch(); err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := contextWithPatience()

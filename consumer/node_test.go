@@ -1,17 +1,10 @@
 package consumer
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"math/rand/v2"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -21,12 +14,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 var (
-	buildDir  string
-	buildOnce sync.Once
-	buildErr  error
+	sharedDir string
 	common    struct {
 		once sync.Once
 		n    *node
@@ -36,15 +29,15 @@ var (
 
 func TestMain(m *testing.M) {
 	var err error
-	if buildDir, err = os.MkdirTemp("", "stele-consumer"); err != nil {
+	if sharedDir, err = os.MkdirTemp("", "stele-consumer"); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	status := m.Run()
 	if common.n != nil {
-		common.n.kill()
+		common.n.Kill()
 	}
-	_ = os.RemoveAll(buildDir)
+	_ = os.RemoveAll(sharedDir)
 	if status == 0 {
 		if err := goleak.Find(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -54,38 +47,19 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// built builds stele once.
-func built() (string, error) {
-	path := filepath.Join(buildDir, "stele")
-	buildOnce.Do(func() {
-		if out, err := exec.Command("go", "build", "-o", path, "github.com/stelelog/stele/cmd/stele").CombinedOutput(); err != nil {
-			buildErr = fmt.Errorf("building stele: %w\n%s", err, out)
-		}
-	})
-	return path, buildErr
-}
-
 // node is one `stele serve` process, and those that follow it on the same data.
 type node struct {
+	harness.Node
 	dir  string
 	set  []string
 	addr string
-
-	cmd   *exec.Cmd
-	ended chan struct{}
-	mu    sync.Mutex
-	said  []string
 }
 
 // shared is the address of the node that most tests and the examples use.
 func shared() (string, error) {
-	stele, err := built()
-	if err != nil {
-		return "", err
-	}
 	common.once.Do(func() {
-		n := &node{dir: filepath.Join(buildDir, "data"), set: []string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1"}}
-		if common.err = n.launch(stele); common.err == nil {
+		n := &node{dir: filepath.Join(sharedDir, "data"), set: []string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1"}}
+		if common.err = n.launch(); common.err == nil {
 			common.n = n
 		}
 	})
@@ -104,85 +78,25 @@ func sharedNode(t testing.TB) string {
 	return addr
 }
 
-func (n *node) launch(stele string) error {
-	args := []string{"serve", "--log-format", "json", "--data-dir", n.dir, "--set", "http.listen=", "--set", "group.initial.rebalance.delay.ms=0"}
-	for _, s := range n.set {
-		args = append(args, "--set", s)
-	}
-	cmd := exec.Command(stele, args...)
-	pipe, err := cmd.StderrPipe()
-	if err != nil {
+func (n *node) launch() error {
+	defaults := []string{"http.listen=", "group.initial.rebalance.delay.ms=0"}
+	if err := n.Start(n.dir, append(defaults, n.set...)...); err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
-		return err
+	addr, err := n.WaitReady(3 * patience)
+	if n.addr == "" {
+		n.addr = addr
 	}
-	ready, ended := make(chan string, 1), make(chan struct{})
-	go func() {
-		n.listen(pipe, ready)
-		_ = cmd.Wait()
-		close(ended)
-	}()
-	n.mu.Lock()
-	n.cmd, n.ended = cmd, ended
-	n.mu.Unlock()
-	select {
-	case addr := <-ready:
-		if n.addr == "" {
-			n.addr = addr
-		}
-		return nil
-	case <-ended:
-		return errors.New("stele ended while starting:\n" + n.log())
-	case <-time.After(3 * patience):
-		n.kill()
-		return errors.New("stele was not ready in time:\n" + n.log())
-	}
-}
-
-func (n *node) listen(pipe io.Reader, ready chan<- string) {
-	addr := ""
-	lines := bufio.NewScanner(pipe)
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		n.mu.Lock()
-		n.said = append(n.said, lines.Text())
-		n.mu.Unlock()
-		var line struct{ Msg, Name, Bound string }
-		if json.Unmarshal(lines.Bytes(), &line) != nil {
-			continue
-		}
-		switch {
-		case line.Msg == "listener" && line.Name == "PLAINTEXT":
-			addr = line.Bound
-		case line.Msg == "ready":
-			ready <- addr
-		}
-	}
-}
-
-func (n *node) log() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return strings.Join(n.said, "\n")
-}
-
-func (n *node) kill() {
-	_ = n.cmd.Process.Kill()
-	<-n.ended
+	return err
 }
 
 // cluster3 is three nodes, each broker and controller.
 func cluster3(t *testing.T, settings ...string) []*node {
 	t.Helper()
-	stele, err := built()
-	if err != nil {
-		t.Fatal(err)
-	}
 	var nodes []*node
 	var voters []string
 	for i := range 3 {
-		port, controller := freePort(t), freePort(t)
+		port, controller := harness.FreePort(t), harness.FreePort(t)
 		n := &node{dir: filepath.Join(t.TempDir(), "data"), addr: fmt.Sprintf("127.0.0.1:%d", port)}
 		n.set = []string{
 			fmt.Sprintf("node.id=%d", i+1), "cluster.id=consumer", fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", n.addr, controller),
@@ -191,10 +105,11 @@ func cluster3(t *testing.T, settings ...string) []*node {
 		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, controller))
 		nodes = append(nodes, n)
 	}
+	var err error
 	errs := make(chan error)
 	for _, n := range nodes {
 		n.set = append(append(n.set, "controller.quorum.voters="+strings.Join(voters, ",")), settings...)
-		go func() { errs <- n.launch(stele) }()
+		go func() { errs <- n.launch() }()
 	}
 	for range nodes {
 		if e := <-errs; e != nil {
@@ -203,30 +118,13 @@ func cluster3(t *testing.T, settings ...string) []*node {
 	}
 	t.Cleanup(func() {
 		for _, n := range nodes {
-			if n.cmd != nil {
-				n.kill()
-			}
+			n.Kill()
 		}
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return nodes
-}
-
-// freePort is a port below those that the system hands out by itself.
-func freePort(t *testing.T) int {
-	t.Helper()
-	for range 1000 {
-		port := 12000 + rand.IntN(18000)
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err == nil {
-			l.Close()
-			return port
-		}
-	}
-	t.Fatal("no free port")
-	return 0
 }
 
 // clientOf is a client to prepare and judge with.

@@ -139,11 +139,11 @@ func TestS064_the_last_log_directory_goes(t *testing.T) {
 	}
 	_ = f.untilRefused("logs", 0)
 	select {
-	case <-n.done:
+	case <-n.exited():
 	case <-time.After(20 * time.Second):
 		t.Fatalf("the process lives without a log directory\n%s", n.log())
 	}
-	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(n.log(), "log directory "+goes+" failed") {
+	if code := n.Cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(n.log(), "log directory "+goes+" failed") {
 		t.Errorf("it ended with status %d\n%s", code, n.log())
 	}
 }
@@ -168,11 +168,11 @@ func TestTheMetadataDirectoryGoes(t *testing.T) {
 		t.Fatal(err)
 	}
 	select {
-	case <-n.done:
+	case <-n.exited():
 	case <-time.After(30 * time.Second):
 		t.Fatalf("the process lives without its metadata directory\n%s", n.log())
 	}
-	if code := n.cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(n.log(), "the metadata directory "+goes) {
+	if code := n.Cmd.ProcessState.ExitCode(); code != 1 || !strings.Contains(n.log(), "the metadata directory "+goes) {
 		t.Errorf("it ended with status %d\n%s", code, n.log())
 	}
 }

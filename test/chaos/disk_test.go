@@ -215,7 +215,7 @@ func TestFullDiskUnderClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		select {
-		case <-n.done:
+		case <-n.exited():
 			n.start()
 			n.mustAck("probe", "probe-again")
 		default:

@@ -57,7 +57,7 @@ func (n *node) mustNotStart(reason string) {
 	n.t.Helper()
 	n.start()
 	select {
-	case <-n.done:
+	case <-n.exited():
 	case <-time.After(30 * time.Second):
 		n.t.Fatalf("the node runs, want %q\n%s", reason, n.log())
 	}

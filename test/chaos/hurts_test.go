@@ -109,7 +109,7 @@ func (c *cluster) heal() {
 	c.network.heal()
 	for _, n := range c.nodes {
 		select {
-		case <-n.done:
+		case <-n.exited():
 			if !n.killed() {
 				n.mustRun()
 			}
@@ -126,7 +126,7 @@ func (c *cluster) crash(nodes ...int) {
 }
 
 func (c *cluster) freeze(i int) {
-	process := c.nodes[i].cmd.Process
+	process := c.nodes[i].Cmd.Process
 	_ = process.Signal(syscall.SIGSTOP) // it may have been killed in this round
 	c.repairs = append(c.repairs, func() { _ = process.Signal(syscall.SIGCONT) })
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const (
@@ -44,7 +45,7 @@ func newLimitedCluster(t *testing.T) *limitedCluster {
 	c := &limitedCluster{versions: map[kmsg.Key]int16{}, served: map[kmsg.Key][]string{}}
 	var voters []string
 	for i := range 3 {
-		c.controllers = append(c.controllers, fmt.Sprintf("127.0.0.1:%d", freePort(t)))
+		c.controllers = append(c.controllers, fmt.Sprintf("127.0.0.1:%d", harness.FreePort(t)))
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, c.controllers[i]))
 	}
 	for i := range 3 {

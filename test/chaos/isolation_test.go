@@ -71,7 +71,7 @@ func TestClientIsolation(t *testing.T) {
 
 	// Without the other nodes, all that depends on replication or on the controller waits as long as it can.
 	for _, n := range c.nodes[1:] {
-		if err := n.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+		if err := n.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -126,9 +126,9 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 				t.Fatal(err)
 			}
 			select {
-			case <-n.done:
+			case <-n.exited():
 				if !n.killed() {
-					t.Fatalf("kill %d: the process ended by itself: %v\n%s", i+1, n.cmd.ProcessState, n.log())
+					t.Fatalf("kill %d: the process ended by itself: %v\n%s", i+1, n.Cmd.ProcessState, n.log())
 				}
 				k.Fired = true
 			case <-time.After(8 * time.Second):

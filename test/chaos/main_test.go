@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 var (
@@ -61,10 +63,8 @@ func run(m *testing.M) int {
 		return 1
 	}
 	stele = filepath.Join(scratch, "stele")
-	build := exec.Command("go", "build", "-tags", "failpoints", "-o", stele, "./cmd/stele")
-	build.Dir = filepath.Join("..", "..")
-	if out, err := build.CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "chaos: go build: %v\n%s", err, out)
+	if err := harness.Build(stele, "failpoints"); err != nil {
+		fmt.Fprintln(os.Stderr, "chaos:", err)
 		return 1
 	}
 	fmt.Println("chaos: seed", seed)

@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -17,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/bench/probe"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // node is one `stele serve` process at a time on one data directory and fixed ports.
@@ -31,28 +32,19 @@ type node struct {
 	wrap     []string // what runs the process, with its arguments appended; nil: nothing
 	seeds    []string // where clients begin, if not at this node alone
 
-	starts int
-	cmd    *exec.Cmd
-	done   chan struct{} // closed when the process has ended
+	starts           int
+	*harness.Process // the latest process; nil before the first start
 }
 
 func newNode(t *testing.T, settings ...string) *node {
 	dir := folder(t)
 	n := &node{t: t, dir: dir, host: "127.0.0.1", data: filepath.Join(dir, "data")}
-	n.port = freePort(t)
+	n.port = harness.FreePort(t)
 	n.settings = append([]string{
-		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, freePort(t)), "http.listen=",
+		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, harness.FreePort(t)), "http.listen=",
 	}, settings...)
 	t.Cleanup(n.kill)
 	return n
-}
-
-func freePort(t *testing.T) int {
-	port, err := reference.FreePort()
-	if err != nil {
-		t.Fatal(err)
-	}
-	return port
 }
 
 func (n *node) addr() string { return net.JoinHostPort(n.host, fmt.Sprint(n.port)) }
@@ -62,7 +54,7 @@ func (n *node) bootstrap() []string {
 	}
 	return []string{n.addr()}
 }
-func (n *node) pid() int        { return n.cmd.Process.Pid }
+func (n *node) pid() int        { return n.Cmd.Process.Pid }
 func (n *node) logFile() string { return filepath.Join(n.dir, fmt.Sprintf("stele-%d.log", n.starts)) }
 
 func (n *node) command() *exec.Cmd {
@@ -80,28 +72,26 @@ func (n *node) command() *exec.Cmd {
 func (n *node) start(environment ...string) {
 	n.t.Helper()
 	n.starts++
-	log, err := os.Create(n.logFile())
+	cmd := n.command()
+	cmd.Env = append(os.Environ(), environment...)
+	process, err := harness.StartProcess(cmd, n.logFile())
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	defer log.Close()
-	cmd := n.command()
-	cmd.Env = append(os.Environ(), environment...)
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		n.t.Fatal(err)
+	n.Process = process
+}
+
+// exited returns a channel that is closed when the latest process exits, or nil if none was started.
+func (n *node) exited() <-chan struct{} {
+	if n.Process == nil {
+		return nil
 	}
-	done := make(chan struct{})
-	n.cmd, n.done = cmd, done
-	go func() {
-		_ = cmd.Wait()
-		close(done)
-	}()
+	return n.Done
 }
 
 // killed says how a process that has ended did so: by SIGKILL, or (false) by itself.
 func (n *node) killed() bool {
-	status, ok := n.cmd.ProcessState.Sys().(syscall.WaitStatus)
+	status, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus)
 	return ok && status.Signaled() && status.Signal() == syscall.SIGKILL
 }
 
@@ -109,15 +99,15 @@ func (n *node) killed() bool {
 func (n *node) mustRun() {
 	n.t.Helper()
 	select {
-	case <-n.done:
-		n.t.Fatalf("the process ended by itself: %v\n%s", n.cmd.ProcessState, n.log())
+	case <-n.exited():
+		n.t.Fatalf("the process ended by itself: %v\n%s", n.Cmd.ProcessState, n.log())
 	default:
 	}
 }
 
 // log is the end of what the last process said.
 func (n *node) log() string {
-	if n.cmd == nil {
+	if n.Process == nil {
 		return "(see the logs of the cluster's nodes)"
 	}
 	text, err := os.ReadFile(n.logFile())
@@ -130,26 +120,19 @@ func (n *node) log() string {
 
 // kill is kill -9, and waits until the process is gone.
 func (n *node) kill() {
-	if n.cmd == nil {
-		return
-	}
-	_ = n.cmd.Process.Kill()
-	<-n.done
+	n.Kill()
 }
 
 // stop is a clean stop.
 func (n *node) stop() {
 	n.t.Helper()
-	_ = n.cmd.Process.Signal(syscall.SIGTERM)
-	select {
-	case <-n.done:
-	case <-time.After(30 * time.Second):
+	if errors.Is(n.Stop(30*time.Second), harness.ErrStopTimeout) {
 		n.t.Fatalf("the process did not stop within 30 s\n%s", n.log())
 	}
-	if how, ok := n.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && how.Signaled() && how.Signal() == syscall.SIGTERM && strings.TrimSpace(n.log()) == "" {
+	if how, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus); ok && how.Signaled() && how.Signal() == syscall.SIGTERM && strings.TrimSpace(n.log()) == "" {
 		return // it had just been started, and did not listen yet
 	}
-	if code := n.cmd.ProcessState.ExitCode(); code != 0 {
+	if code := n.Cmd.ProcessState.ExitCode(); code != 0 {
 		n.t.Fatalf("a stop by SIGTERM ended with status %d\n%s", code, n.log())
 	}
 }
@@ -158,7 +141,7 @@ func (n *node) stop() {
 func (n *node) firstAck(topic, key string) (time.Time, int64, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	return probe.FirstAck(ctx, n.addr(), topic, []byte(key), valueOf(key, 100), n.done)
+	return probe.FirstAck(ctx, n.addr(), topic, []byte(key), valueOf(key, 100), n.exited())
 }
 
 func (n *node) mustAck(topic, key string) (time.Time, int64) {

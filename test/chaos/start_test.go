@@ -222,7 +222,7 @@ func TestKilledWhileFormatting(t *testing.T) {
 				n.kill()
 				break
 			}
-			<-n.done
+			<-n.exited()
 			if !n.killed() {
 				t.Fatalf("%s:%d: the process ended by itself\n%s", point, hit, n.log())
 			}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // burden is what a node's connections cost it.
@@ -60,7 +61,7 @@ func (n *node) burden(httpPort int) burden {
 // Clients that close half of their connection or reset it with a fetch parked, that send half a frame and fall silent,
 // or that never read a large answer: after connections.max.idle.ms, and a little, nothing of them is left.
 func TestB058_broken_and_vanished_clients(t *testing.T) {
-	port := freePort(t)
+	port := harness.FreePort(t)
 	n := newNode(t, "connections.max.idle.ms=5000", fmt.Sprintf("http.listen=127.0.0.1:%d", port))
 	n.start()
 	n.mustAck("probe", "probe-1")

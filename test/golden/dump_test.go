@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/test/golden/kafka"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // What `stele log dump` shows of every file in a directory that Apache Kafka wrote is what Kafka's own tool was
@@ -36,7 +37,7 @@ func TestDumpIsKafkas(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(stele(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
+	out, err := exec.Command(harness.MustBinary(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

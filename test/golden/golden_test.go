@@ -14,6 +14,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 var update = flag.String("update", "", "write the directory of this version, such as v0.2")
@@ -189,7 +191,7 @@ func TestEveryVersionOpens(t *testing.T) {
 
 func verify(t *testing.T, dir string) {
 	t.Helper()
-	if output, err := exec.Command(stele(t), "log", "verify", dir).CombinedOutput(); err != nil {
+	if output, err := exec.Command(harness.MustBinary(t), "log", "verify", dir).CombinedOutput(); err != nil {
 		t.Errorf("log verify: %v\n%s", err, output)
 	}
 }

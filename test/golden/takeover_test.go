@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/test/golden/kafka"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const kafkaGolden = "testdata/kafka-4.4.0"
@@ -101,7 +102,7 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 	if err != nil || len(snapshots) < 2 {
 		t.Fatal(snapshots, err)
 	}
-	out, err := exec.Command(stele(t), "log", "dump", "--records", snapshots[len(snapshots)-1]).CombinedOutput()
+	out, err := exec.Command(harness.MustBinary(t), "log", "dump", "--records", snapshots[len(snapshots)-1]).CombinedOutput()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -200,7 +201,7 @@ func refused(t *testing.T, dir string, words ...string) {
 func refusedAs(t *testing.T, roles, dir string, words ...string) {
 	t.Helper()
 	before := listing(t, dir)
-	binary := stele(t)
+	binary := harness.MustBinary(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, binary, "serve", "--data-dir", dir, "--set", "process.roles="+roles,
@@ -283,7 +284,7 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	}
 	refusedAs(t, "broker", dir, "share group sharers has 1 members")
 	refused(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members", "partition codecs-1 has no directory")
-	if out, _ := exec.Command(stele(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
+	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
 		t.Errorf("a member that left is in the way:\n%s", out)
 	}
 	// Without a metadata log there is nothing to say whose partitions these are.
@@ -325,7 +326,7 @@ func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := exec.Command(stele(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
+		out, err := exec.Command(harness.MustBinary(t), append([]string{"log", "dump", "--records", "--output", "json"}, files...)...).Output()
 		if err != nil {
 			t.Fatal(err)
 		}

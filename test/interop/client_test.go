@@ -13,6 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // record is a record as a client sees it. A nil key, value or header value is null, an empty one is not.
@@ -179,17 +181,5 @@ func createTopic(ctx context.Context, addr, topic string, partitions int32, conf
 
 // eventually repeats check until it returns nil or the context ends, and then returns its last error.
 func eventually(ctx context.Context, check func() error) error {
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		err := check()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%w (last: %w)", ctx.Err(), err)
-		case <-tick.C:
-		}
-	}
+	return harness.Poll(ctx, 50*time.Millisecond, check)
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/test/golden/kafka"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -272,7 +273,7 @@ func (x *takeoverTest) producers(cl *kgo.Client) error {
 }
 
 func (x *takeoverTest) verify(dir string) error {
-	path, err := binary()
+	path, err := harness.Binary()
 	if err != nil {
 		return err
 	}
@@ -308,7 +309,7 @@ func (x *takeoverTest) dumps(dir string) error {
 	if err != nil {
 		return err
 	}
-	path, err := binary()
+	path, err := harness.Binary()
 	if err != nil {
 		return err
 	}
@@ -379,7 +380,7 @@ func TestS030_stele_takes_over(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
-	if _, err := binary(); err != nil {
+	if _, err := harness.Binary(); err != nil {
 		t.Fatal(err)
 	}
 	node, err := reference.NewNode(ctx, filepath.Join(t.TempDir(), "kafka"), "", append(slices.Clone(kafka.Settings), "group.consumer.session.timeout.ms=45000")...)

@@ -17,6 +17,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 const ridePartitions = 3
@@ -149,7 +151,7 @@ func (x *ride) must(err error) {
 
 func (x *ride) stele(args ...string) {
 	x.Helper()
-	path, err := binary()
+	path, err := harness.Binary()
 	x.must(err)
 	if out, err := exec.CommandContext(x.ctx, path, append(args, "--bootstrap-server", x.bootstrap)...).CombinedOutput(); err != nil {
 		x.Fatalf("stele %v: %v\n%s", args, err, out)

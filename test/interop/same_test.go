@@ -23,6 +23,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -443,7 +444,7 @@ func TestToolsMeanTheSame(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	if _, err := binary(); err != nil {
+	if _, err := harness.Binary(); err != nil {
 		t.Fatal(err)
 	}
 	files := map[string]string{}

@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -57,7 +58,7 @@ func stageOfThree(t *testing.T, kafka bool) *stage {
 		t.Fatal(err)
 	}
 	s := newStage(t, c.nodes[:]...)
-	_, err = binary() // not on the time that a start may take
+	_, err = harness.Binary() // not on the time that a start may take
 	s.must(err)
 	s.must(c.each(func(_ int, n target) error { return n.Start(s.patient()) }))
 	s.until("a coordinator", func(ctx context.Context) error { // its topic can only be made while all three are there

@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // steleCLI is `stele produce` and `stele consume`: one more client, judged as the others are.
@@ -27,7 +29,7 @@ const (
 func (c steleCLI) name() string { return "stele" }
 
 func (c steleCLI) command(ctx context.Context, args ...string) (*exec.Cmd, error) {
-	path, err := binary()
+	path, err := harness.Binary()
 	if err != nil {
 		return nil, err
 	}

@@ -150,7 +150,7 @@ func TestM003_meta_properties(t *testing.T) {
 	if err := os.WriteFile(path, []byte(reserved), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.launch(built(t)); err == nil {
+	if err := n.launch(); err == nil {
 		t.Error("a node with a reserved directory id starts")
 	} else if !strings.Contains(err.Error(), "AAAAAAAAAAAAAAAAAAAAAw") {
 		t.Errorf("the error does not name the id: %v", err)
@@ -173,9 +173,9 @@ func TestM004_foreign_directory(t *testing.T) {
 		if err := os.WriteFile(path, []byte(change(kept)), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		err := mixed.launch(built(t))
+		err := mixed.launch()
 		if err == nil {
-			mixed.kill()
+			mixed.Kill()
 			t.Errorf("%s: started", name)
 		} else if !strings.Contains(err.Error(), path) {
 			t.Errorf("%s: the error does not name %s: %v", name, path, err)
@@ -562,7 +562,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 			seen[id] = true
 		}
 		if round == 0 {
-			n.kill()
+			n.Kill()
 			n.run(t)
 		} else {
 			n.restart(t)

@@ -104,13 +104,13 @@ func TestM027_a_live_broker_is_unregistered(t *testing.T) {
 	if resp := do[*kmsg.UnregisterBrokerResponse](c, 0, req); resp.ErrorCode != 0 {
 		t.Fatalf("unregistered: %d", resp.ErrorCode)
 	}
-	for deadline := time.Now().Add(patience); !strings.Contains(n.log(), "the controller refuses this broker's heartbeats"); {
+	for deadline := time.Now().Add(patience); !strings.Contains(n.Log(), "the controller refuses this broker's heartbeats"); {
 		if time.Now().After(deadline) {
-			t.Fatalf("no heartbeat was refused:\n%s", n.log())
+			t.Fatalf("no heartbeat was refused:\n%s", n.Log())
 		}
 		<-time.After(20 * time.Millisecond)
 	}
-	n.kill()
+	n.Kill()
 	n.run(t)
 	if brokers := do[*kmsg.MetadataResponse](n.dial(t), 12, kmsg.NewPtrMetadataRequest()).Brokers; len(brokers) != 1 {
 		t.Errorf("after the next start: %+v", brokers)

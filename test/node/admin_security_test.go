@@ -111,7 +111,7 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 		}
 	}
 	check("set")
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c, controller = n.dial(t), n.controller(t)
 	check("after a kill")

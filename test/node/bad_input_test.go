@@ -22,7 +22,7 @@ import (
 // status is a line of the process's status, in bytes.
 func (n *node) status(t testing.TB, name string) int64 {
 	t.Helper()
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
 	if err != nil {
 		t.Skipf("no process status here: %v", err)
 	}
@@ -42,7 +42,7 @@ func (n *node) status(t testing.TB, name string) int64 {
 // sockets is how many files the process has open.
 func (n *node) sockets(t testing.TB) int {
 	t.Helper()
-	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.cmd.Process.Pid))
+	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.Cmd.Process.Pid))
 	if err != nil {
 		t.Skipf("no process files here: %v", err)
 	}
@@ -299,11 +299,11 @@ func TestRandom_requests(t *testing.T) {
 		}
 	}
 	select {
-	case <-n.ended:
-		t.Fatalf("the node ended:\n%s", n.log())
+	case <-n.Done:
+		t.Fatalf("the node ended:\n%s", n.Log())
 	default:
 	}
-	if said := n.log(); strings.Contains(said, "panic") {
+	if said := n.Log(); strings.Contains(said, "panic") {
 		t.Errorf("a handler panicked:\n%s", said)
 	}
 	fresh := n.topicsAnew(t)

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/reference"
 )
 
@@ -35,7 +36,7 @@ func startDev(t *testing.T, dir string, port int, settings ...string) *devCluste
 	for _, setting := range settings {
 		args = append(args, "--set", setting)
 	}
-	d := &devCluster{t: t, cmd: exec.Command(built(t), args...), lines: make(chan string, 1000)}
+	d := &devCluster{t: t, cmd: exec.Command(harness.MustBinary(t), args...), lines: make(chan string, 1000)}
 	var err error
 	if d.in, err = d.cmd.StdinPipe(); err != nil {
 		t.Fatal(err)
@@ -110,7 +111,7 @@ func TestDevelopersCluster(t *testing.T) {
 	_, bootstrap, _ := strings.Cut(line, "--bootstrap-server ")
 	stele := func(in string, args ...string) string {
 		t.Helper()
-		cmd := exec.Command(built(t), append(args, "--bootstrap-server", bootstrap)...)
+		cmd := exec.Command(harness.MustBinary(t), append(args, "--bootstrap-server", bootstrap)...)
 		cmd.Stdin = strings.NewReader(in)
 		out, err := cmd.CombinedOutput()
 		if err != nil {

@@ -79,7 +79,7 @@ func histories(t *testing.T) (*client, map[string]history) {
 	}
 	past.once.Do(func() {
 		past.failed = true
-		n := &node{dir: filepath.Join(buildDir, "history")}
+		n := &node{dir: filepath.Join(sharedDir, "history")}
 		n.run(t)
 		past.n = n
 		past.made = writeHistory(t, n, "plain", "deleted-5", "deleted-22", "deleted-24", "deleted-92", "deleted-all", "session", "session-epoch")
@@ -236,7 +236,7 @@ func TestE013_killed(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "killed")["killed"]
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c := n.dial(t)
 	c.wantEnds(h)
@@ -275,7 +275,7 @@ func TestE017_killed_and_back(t *testing.T) {
 	tp := c.topic(1)
 	old := c.leaderEpoch(tp)
 	c.mustProduce(tp, 0, plain(1, stamp))
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c = n.dial(t)
 	for {

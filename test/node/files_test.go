@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // hexOf is a file in hex, "" when there is none.
@@ -145,7 +146,7 @@ func attempt(t testing.TB, dir string, set ...string) (said string, status int) 
 	for _, s := range set {
 		args = append(args, "--set", s)
 	}
-	out, err := exec.Command(built(t), args...).CombinedOutput()
+	out, err := exec.Command(harness.MustBinary(t), args...).CombinedOutput()
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
 		t.Fatalf("stele ended without an error: %v\n%s", err, out)

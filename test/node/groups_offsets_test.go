@@ -203,7 +203,7 @@ func TestB093_epoch_over_a_restart(t *testing.T) {
 	for range 2 {
 		c.wantStored(5, base+"3", tp, storedOffset{0, 5, 3, ""})
 		c.wantStored(5, base+"none", tp, storedOffset{0, 5, -1, ""})
-		n.kill()
+		n.Kill()
 		n.run(t)
 		c = n.dial(t)
 		c.coordinator(base)

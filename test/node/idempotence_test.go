@@ -141,7 +141,7 @@ func TestB066_duplicates_after_kill(t *testing.T) {
 		if round == 1 {
 			c.send(9, produceRequest(9, -1, tp, 0, idempotent(id, 0, next, 1))) // killed before the answer is read
 		}
-		n.kill()
+		n.Kill()
 		n.run(t)
 		c = n.dial(t)
 		c.led(tp, 1)

@@ -99,7 +99,7 @@ func TestS036_restart_between_sequences(t *testing.T) {
 	c := n.dial(t)
 	tp := c.topic(1)
 	next := int32(0)
-	for _, again := range []func(){func() { n.restart(t) }, func() { n.kill(); n.run(t) }, func() { n.restart(t) }} {
+	for _, again := range []func(){func() { n.restart(t) }, func() { n.Kill(); n.run(t) }, func() { n.restart(t) }} {
 		c.wantAppend(tp, idempotent(4000, 0, next, 2), 0, int64(next))
 		again()
 		c = n.dial(t)
@@ -179,7 +179,7 @@ func TestE074_derived_files_deleted(t *testing.T) {
 // clean stop or a kill -9, are dropped with one warning that counts them; the log ends where it ended.
 func TestE075_noise_behind_the_log(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.stop(t) }, "killed": (*node).kill} {
+	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.stop(t) }, "killed": (*node).Kill} {
 		n := start(t)
 		c := n.dial(t)
 		tp := c.topic(1)
@@ -204,13 +204,13 @@ func TestE075_noise_behind_the_log(t *testing.T) {
 			t.Errorf("%s: the log ends at %d, want 10", name, end)
 		}
 		warned := 0
-		for line := range strings.Lines(n.log()) {
+		for line := range strings.Lines(n.Log()) {
 			if strings.Contains(line, `"level":"WARN"`) && strings.Contains(line, "300") {
 				warned++
 			}
 		}
 		if warned != 1 {
-			t.Errorf("%s: %d warnings count the 300 bytes:\n%s", name, warned, n.log())
+			t.Errorf("%s: %d warnings count the 300 bytes:\n%s", name, warned, n.Log())
 		}
 		if base := c.mustProduce(tp, 0, exampleA()); base != 10 {
 			t.Errorf("%s: the next batch is at %d", name, base)
@@ -246,7 +246,7 @@ func TestOffsets_are_contiguous(t *testing.T) {
 			next++
 		}
 		if round%2 == 0 {
-			n.kill()
+			n.Kill()
 			n.run(t)
 		} else {
 			n.restart(t)

@@ -53,7 +53,7 @@ func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 				break
 			}
 			if time.Now().After(deadline) {
-				t.Fatalf("unclean %v: the controller has not taken the leader away: %+v\n%s", unclean, p, n.log())
+				t.Fatalf("unclean %v: the controller has not taken the leader away: %+v\n%s", unclean, p, n.Log())
 			}
 		}
 		if p := c.produce(9, tp, 0, exampleA()); p.ErrorCode != 56 && p.ErrorCode != 6 {
@@ -66,11 +66,11 @@ func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 			t.Errorf("unclean %v: the damaged file has %d bytes, had %d", unclean, got, before)
 		}
 		told := false
-		for line := range strings.Lines(n.log()) {
+		for line := range strings.Lines(n.Log()) {
 			told = told || strings.Contains(line, `"level":"ERROR"`) && strings.Contains(line, fmt.Sprintf("%q", tp.name)) && strings.Contains(line, "00000000000000000000.log")
 		}
 		if !told {
-			t.Errorf("unclean %v: no error in the log names the partition and the file:\n%s", unclean, n.log())
+			t.Errorf("unclean %v: no error in the log names the partition and the file:\n%s", unclean, n.Log())
 		}
 		dirs := do[*kmsg.DescribeLogDirsResponse](c, 4, kmsg.NewPtrDescribeLogDirsRequest())
 		if len(dirs.Dirs) != 1 || dirs.Dirs[0].ErrorCode != 0 {

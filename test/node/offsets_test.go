@@ -144,12 +144,12 @@ func TestB035_start_inside_a_batch(t *testing.T) {
 		}
 	}
 	check("at once")
-	n.kill()
+	n.Kill()
 	n.run(t)
 	check("after a kill")
 	n.restart(t)
 	check("after a clean restart")
-	n.kill()
+	n.Kill()
 	n.run(t)
 	check("after another kill")
 }
@@ -242,7 +242,7 @@ func TestS055_log_start_after_a_kill(t *testing.T) {
 	}
 	c.mustDeleteRecords(inside, 13)
 	c.mustDeleteRecords(all, 20)
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c = n.dial(t)
 	for tp, from := range map[topic]int64{inside: 13, all: 20} {

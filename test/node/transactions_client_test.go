@@ -31,10 +31,9 @@ func transactional(t testing.TB) *client {
 	if target := os.Getenv("STELE_NODE_TARGET"); target != "" {
 		return (&node{addr: target}).dial(t)
 	}
-	stele := built(t)
 	unverified.once.Do(func() {
-		n := &node{dir: filepath.Join(buildDir, "unverified"), set: []string{verificationOff}}
-		if unverified.err = n.launch(stele); unverified.err == nil {
+		n := &node{dir: filepath.Join(sharedDir, "unverified"), set: []string{verificationOff}}
+		if unverified.err = n.launch(); unverified.err == nil {
 			unverified.n = n
 		}
 	})

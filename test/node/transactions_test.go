@@ -272,7 +272,7 @@ func TestB129_all_producers_are_described(t *testing.T) {
 			t.Errorf("topic %q: %+v", name, got)
 		}
 	}
-	for _, restart := range []func(){func() { n.kill() }, func() { n.stop(t) }} {
+	for _, restart := range []func(){func() { n.Kill() }, func() { n.stop(t) }} {
 		restart()
 		n.run(t)
 		c = n.dial(t)

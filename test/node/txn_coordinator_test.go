@@ -410,7 +410,7 @@ func TestT035_B149_later_commit_wins(t *testing.T) {
 		}
 	}
 	look("at once")
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c = n.dial(t)
 	c.coordinator(before)
@@ -596,7 +596,7 @@ func TestTransactionsAfterAKill(t *testing.T) {
 		t.Fatal(code)
 	}
 	decided.mustEnd(5, true)
-	n.kill()
+	n.Kill()
 	n.run(t)
 	c = n.dial(t)
 	c.led(tp, 1)

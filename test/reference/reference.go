@@ -215,7 +215,7 @@ func (n *Node) Start(ctx context.Context) error {
 	cmd := exec.Command(script, "serve", n.Dir, strconv.Itoa(n.Port), strconv.Itoa(n.ControllerPort))
 	cmd.Stdout, cmd.Stderr = log, log
 	// A test that is killed must not leave a JVM behind.
-	cmd.SysProcAttr = childAttributes()
+	cmd.SysProcAttr = ChildAttributes()
 	if err := cmd.Start(); err != nil {
 		return err
 	}

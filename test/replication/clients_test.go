@@ -79,7 +79,7 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.until("broker 2 has the record", func() (bool, string) {
 		return c.brokers[2].logSize("t") > replicated, "its log has not grown"
 	})
-	c.brokers[1].kill()
+	c.brokers[1].Kill()
 	list := func(version int16, timestamp int64) string {
 		req := kmsg.NewPtrListOffsetsRequest()
 		req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: timestamp}}}}
@@ -107,7 +107,7 @@ func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")
 	c.create("t", []int32{2, 1, 3})
 	c.mustProduce(2, "t", -1, "r", 0, 100)
-	c.brokers[2].kill()
+	c.brokers[2].Kill()
 	if err := os.RemoveAll(c.brokers[2].dirs[0]); err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +183,7 @@ func TestE028_a_consumer_is_sent_to_its_rack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector")
 	c.brokers[2].stop()
-	c.brokers[2].args = append(c.brokers[2].args, "--set", "broker.rack=west")
+	c.brokers[2].settings = append(c.brokers[2].settings, "broker.rack=west")
 	c.brokers[2].start()
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 5)

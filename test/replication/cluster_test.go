@@ -1,9 +1,7 @@
 package replication
 
 import (
-	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +11,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -25,58 +22,21 @@ import (
 	"github.com/stelelog/stele/bench/probe"
 	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it results are taken from the cache
 	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/test/reference"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // patience is how long anything may take that ought to be quick, on a busy machine.
 const patience = 60 * time.Second
 
-var (
-	buildDir  string
-	buildOnce sync.Once
-	buildErr  error
-)
-
-func TestMain(m *testing.M) {
-	dir, err := os.MkdirTemp("", "stele-replication")
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
-	}
-	buildDir = dir
-	status := m.Run()
-	_ = os.RemoveAll(dir)
-	os.Exit(status)
-}
-
-func built(t testing.TB) string {
-	t.Helper()
-	path := filepath.Join(buildDir, "stele")
-	buildOnce.Do(func() {
-		if out, err := exec.Command("go", "build", "-o", path, "github.com/stelelog/stele/cmd/stele").CombinedOutput(); err != nil {
-			buildErr = fmt.Errorf("%w\n%s", err, out)
-		}
-	})
-	if buildErr != nil {
-		t.Fatalf("building stele: %v", buildErr)
-	}
-	return path
-}
-
 // node is one process, and those that follow it on the same data.
 type node struct {
-	t     testing.TB
-	id    int32
-	dirs  []string
-	args  []string
-	addr  string // of clients, empty for the controller
-	http  string
-	cmd   *exec.Cmd
-	ready chan struct{}
-	ended chan struct{}
-
-	mu   sync.Mutex
-	said []string
+	harness.Node
+	t        testing.TB
+	id       int32
+	dirs     []string
+	settings []string
+	addr     string // of clients, empty for the controller
+	http     string
 }
 
 // cluster is a controller, id 100, and brokers from 1 on.
@@ -94,11 +54,7 @@ var slots = make(chan struct{}, 6)
 func ports(t testing.TB, n int) (addrs []string) {
 	t.Helper()
 	for range n {
-		port, err := reference.FreePort()
-		if err != nil {
-			t.Fatal(err)
-		}
-		addrs = append(addrs, fmt.Sprint("127.0.0.1:", port))
+		addrs = append(addrs, harness.FreeAddr(t))
 	}
 	return addrs
 }
@@ -110,21 +66,15 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	t.Cleanup(func() { <-slots })
 	free := ports(t, int(2*n)+1)
 	dir := t.TempDir()
-	common := []string{"serve", "--log-format", "json", "--set", "cluster.id=replication", "--set", "controller.quorum.voters=100@" + free[0],
-		"--set", "controller.listener.names=CONTROLLER", "--set", "group.initial.rebalance.delay.ms=0", "--set", "offsets.topic.num.partitions=1",
-		"--set", "broker.heartbeat.interval.ms=200", "--set", "replica.fetch.wait.max.ms=100", "--set", "replica.fetch.backoff.ms=100", "--set", "log.retention.ms=-1"}
-	for _, s := range set {
-		common = append(common, "--set", s)
-	}
+	common := []string{"cluster.id=replication", "controller.quorum.voters=100@" + free[0],
+		"controller.listener.names=CONTROLLER", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1",
+		"broker.heartbeat.interval.ms=200", "replica.fetch.wait.max.ms=100", "replica.fetch.backoff.ms=100", "log.retention.ms=-1"}
 	c := &cluster{t: t, brokers: map[int32]*node{}}
 	make := func(id int32, addr, http string, more ...string) *node {
 		data := filepath.Join(dir, fmt.Sprint(id))
-		args := append(slices.Clone(common), "--data-dir", data, "--set", fmt.Sprint("node.id=", id), "--set", "http.listen="+http)
-		for _, s := range more {
-			args = append(args, "--set", s)
-		}
-		one := &node{t: t, id: id, dirs: []string{data}, args: args, addr: addr, http: http}
-		t.Cleanup(one.kill)
+		settings := slices.Concat(common, set, []string{fmt.Sprint("node.id=", id), "http.listen=" + http}, more)
+		one := &node{t: t, id: id, dirs: []string{data}, settings: settings, addr: addr, http: http}
+		t.Cleanup(one.Kill)
 		return one
 	}
 	c.controller = make(100, "", "", "process.roles=controller", "listeners=CONTROLLER://"+free[0])
@@ -152,9 +102,9 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	t.Cleanup(func() {
 		if t.Failed() && os.Getenv("STELE_LOGS") != "" {
 			for _, b := range c.brokers {
-				t.Logf("broker %d:\n%s", b.id, b.log())
+				t.Logf("broker %d:\n%s", b.id, b.Log())
 			}
-			t.Logf("controller:\n%s", c.controller.log())
+			t.Logf("controller:\n%s", c.controller.Log())
 		}
 	})
 	return c
@@ -163,41 +113,15 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 // begin starts the process; wait waits until it is ready.
 func (n *node) begin() {
 	n.t.Helper()
-	cmd := exec.Command(built(n.t), n.args...)
-	pipe, err := cmd.StderrPipe()
-	if err != nil {
+	if err := n.Start(n.dirs[0], n.settings...); err != nil {
 		n.t.Fatal(err)
 	}
-	if err := cmd.Start(); err != nil {
-		n.t.Fatal(err)
-	}
-	n.cmd, n.ready, n.ended = cmd, make(chan struct{}), make(chan struct{})
-	ready, ended := n.ready, n.ended
-	go func() {
-		lines := bufio.NewScanner(pipe)
-		lines.Buffer(nil, 1<<20)
-		for lines.Scan() {
-			n.mu.Lock()
-			n.said = append(n.said, lines.Text())
-			n.mu.Unlock()
-			var line struct{ Msg string }
-			if json.Unmarshal(lines.Bytes(), &line) == nil && line.Msg == "ready" {
-				close(ready)
-			}
-		}
-		_ = cmd.Wait()
-		close(ended)
-	}()
 }
 
 func (n *node) wait() {
 	n.t.Helper()
-	select {
-	case <-n.ready:
-	case <-n.ended:
-		n.t.Fatalf("node %d ended while starting:\n%s", n.id, n.log())
-	case <-time.After(patience):
-		n.t.Fatalf("node %d was not ready in time:\n%s", n.id, n.log())
+	if _, err := n.WaitReady(patience); err != nil {
+		n.t.Fatalf("node %d: %v", n.id, err)
 	}
 }
 
@@ -207,52 +131,22 @@ func (n *node) start() {
 	n.wait()
 }
 
-func (n *node) kill() {
-	if n.cmd == nil {
-		return
-	}
-	_ = n.cmd.Process.Kill()
-	<-n.ended
-}
-
 // stop ends the process cleanly.
 func (n *node) stop() {
 	n.t.Helper()
-	if err := n.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		n.t.Fatal(err)
-	}
-	select {
-	case <-n.ended:
-	case <-time.After(patience):
-		n.t.Fatalf("node %d does not end:\n%s", n.id, n.log())
+	var exit *exec.ExitError
+	if err := n.Stop(patience); err != nil && !errors.As(err, &exit) {
+		n.t.Fatalf("stopping node %d: %v\n%s", n.id, err, n.Log())
 	}
 }
 
 // pause returns when all threads of the process have stopped.
 func (n *node) pause() {
-	_ = n.cmd.Process.Signal(syscall.SIGSTOP)
-	_, _ = syscall.Wait4(n.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+	_ = n.Cmd.Process.Signal(syscall.SIGSTOP)
+	_, _ = syscall.Wait4(n.Cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
 }
 
-func (n *node) resume() { _ = n.cmd.Process.Signal(syscall.SIGCONT) }
-
-func (n *node) log() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return strings.Join(n.said, "\n")
-}
-
-// lines are the log lines that have every word.
-func (n *node) lines(words ...string) (found []string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for _, line := range n.said {
-		if !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(line, w) }) {
-			found = append(found, line)
-		}
-	}
-	return found
-}
+func (n *node) resume() { _ = n.Cmd.Process.Signal(syscall.SIGCONT) }
 
 // metric is the value of a series in the node's metrics, "" when it is not there.
 func (n *node) metric(series string) string {
@@ -277,17 +171,12 @@ func (n *node) metric(series string) string {
 // until waits for what f looks for; f says what there is instead.
 func (c *cluster) until(what string, f func() (done bool, instead string)) {
 	c.t.Helper()
-	deadline := time.Now().Add(patience)
-	for {
-		done, instead := f()
-		if done {
-			return
+	harness.Eventually(c.t, patience, 20*time.Millisecond, func() error {
+		if done, instead := f(); !done {
+			return fmt.Errorf("waiting until %s: %s", what, instead)
 		}
-		if time.Now().After(deadline) {
-			c.t.Fatalf("waited in vain until %s: %s", what, instead)
-		}
-		<-time.After(20 * time.Millisecond)
-	}
+		return nil
+	})
 }
 
 // do sends a request to one broker, 0 for any.
@@ -374,7 +263,7 @@ func (c *cluster) state(topic string, wanted func(state) bool) (s state) {
 	c.until("all brokers say what is wanted of "+topic, func() (bool, string) {
 		for id, b := range c.brokers {
 			select {
-			case <-b.ended:
+			case <-b.Done:
 				continue
 			default:
 			}

@@ -177,7 +177,7 @@ func TestG056_a_loading_coordinator(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t)
 	c.commitWithout3()
-	c.brokers[1].kill()
+	c.brokers[1].Kill()
 	c.comesToSay(2, offsetsOf("kept", false), "14")
 	c.says(2, offsetsOf("kept", true), "14")
 	c.says(2, joinOf("kept", ""), "14")
@@ -205,7 +205,7 @@ func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
 	member := c.join("syncing", "").MemberID
 	c.comesToSay(1, &kmsg.ListGroupsRequest{}, "0 with 2")
 	underWay := c.commitWithout3()
-	c.brokers[3].kill()
+	c.brokers[3].Kill()
 	c.until("the leader knows that broker 3 is out of sync", func() (bool, string) {
 		n := c.brokers[1].metric("stele_under_min_isr_partitions")
 		return n == "1", n

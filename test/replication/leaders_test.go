@@ -120,7 +120,7 @@ func unclean(t *testing.T, allowed string) *cluster {
 	c.brokers[2].stop()
 	c.led("t", 1, 1)
 	c.mustProduce(1, "t", -1, "b", 90, 30)
-	c.brokers[1].kill()
+	c.brokers[1].Kill()
 	return c
 }
 
@@ -141,14 +141,14 @@ func TestE054_unclean_election(t *testing.T) {
 	if n := c.brokers[2].metric("stele_unclean_elections_total"); n != "1" {
 		t.Errorf("unclean elections: %s", n)
 	}
-	if lines := c.brokers[2].lines("unclean leader election", `"endOffset":90`); len(lines) != 1 {
+	if lines := c.brokers[2].Lines("unclean leader election", `"endOffset":90`); len(lines) != 1 {
 		t.Errorf("told %d times", len(lines))
 	}
 	c.brokers[1].start()
 	c.led("t", 2, 1, 2)
 	c.equal("t", 95, 1, 2)
-	if lines := c.brokers[1].lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
-		t.Errorf("the cut is told %d times:\n%s", len(lines), c.brokers[1].log())
+	if lines := c.brokers[1].Lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
+		t.Errorf("the cut is told %d times:\n%s", len(lines), c.brokers[1].Log())
 	}
 	if n := c.brokers[1].metric(`stele_truncated_offsets_total{part="committed"}`) + c.brokers[1].metric(`stele_truncated_offsets_total{part="uncommitted"}`); !strings.Contains(n, "30") {
 		t.Errorf("offsets that were cut: %s", n)
@@ -188,7 +188,7 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 500)
 	c.equal("t", 500, 1, 2)
-	c.brokers[2].kill()
+	c.brokers[2].Kill()
 	c.led("t", 1, 1)
 	if err := os.RemoveAll(c.brokers[2].dirs[0]); err != nil {
 		t.Fatal(err)
@@ -196,7 +196,7 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	c.brokers[2].start()
 	c.led("t", 1, 1, 2)
 	c.equal("t", 500, 1, 2)
-	if lines := c.brokers[1].lines("ISR expanded", `"to":[1,2]`); len(lines) != 1 {
+	if lines := c.brokers[1].Lines("ISR expanded", `"to":[1,2]`); len(lines) != 1 {
 		t.Errorf("%d expansions", len(lines))
 	}
 }
@@ -213,7 +213,7 @@ func TestE068_eligible_leaders(t *testing.T) {
 		c.until(what, func() (bool, string) {
 			for id, b := range c.brokers {
 				select {
-				case <-b.ended:
+				case <-b.Done:
 					continue
 				default:
 				}
@@ -250,9 +250,9 @@ func TestE069_the_last_known_leader(t *testing.T) {
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	c.brokers[3].stop()
 	c.led("t", 1, 1, 2)
-	c.brokers[2].kill()
+	c.brokers[2].Kill()
 	c.led("t", 1, 1)
-	c.brokers[1].kill()
+	c.brokers[1].Kill()
 	c.brokers[2].start()
 	c.state("t", func(s state) bool {
 		return s.leader == -1 && len(s.isr) == 0 && slices.Equal(s.elr, []int32{1}) && slices.Equal(s.last, []int32{1})
@@ -399,7 +399,7 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 		if round == rounds(2) {
 			break
 		}
-		c.brokers[at].kill()
+		c.brokers[at].Kill()
 		c.until("the next coordinator has what was acknowledged", func() (bool, string) {
 			offset, epoch, err := fetch(coordinator())
 			if err == nil && offset >= 0 && epoch != epochOf(offset) {
@@ -419,7 +419,7 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 func (c *cluster) alive() (ids []int32) {
 	for id, b := range c.brokers {
 		select {
-		case <-b.ended:
+		case <-b.Done:
 		default:
 			ids = append(ids, id)
 		}

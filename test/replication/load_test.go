@@ -184,7 +184,7 @@ func TestE070_reassignment_under_load(t *testing.T) {
 	}
 	l.written()
 	l.census(2, 3)
-	if lines := c.brokers[2].lines("truncating"); len(lines) > 0 {
+	if lines := c.brokers[2].Lines("truncating"); len(lines) > 0 {
 		t.Errorf("something was cut: %v", lines)
 	}
 }
@@ -204,7 +204,7 @@ func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 		if i >= 2 {
 			victim = c.brokers[1+rand.Int32N(3)]
 		}
-		hurt, heal := victim.kill, victim.start
+		hurt, heal := victim.Kill, victim.start
 		if i%2 == 1 {
 			hurt, heal = victim.pause, victim.resume
 		}
