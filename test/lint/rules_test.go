@@ -226,7 +226,7 @@ func opensWithComment(file *ast.File, function *ast.FuncDecl) bool {
 // Every package says in its doc comment what lives there.
 func TestPackagesHaveADocComment(t *testing.T) {
 	t.Parallel()
-	command := exec.Command("go", "list", "-f", "{{.ImportPath}}\t{{.Doc}}", "./...")
+	command := exec.Command("go", "list", "-buildvcs=false", "-f", "{{.ImportPath}}\t{{.Doc}}", "./...")
 	command.Dir = root(t)
 	output, err := command.Output()
 	if err != nil {
