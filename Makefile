@@ -1,61 +1,108 @@
 # Stele's targets. Each is what CI runs; `make` alone lists them.
 GO      ?= go
-SEEDS   ?= 600
-ROUNDS  ?= 8
+SEEDS   ?= 150
 MINUTES ?= 3
-FILES   := $(shell git ls-files '*.go' 2>/dev/null)
+
+# Installed linters are used if present; otherwise the pinned versions are built.
+installed      = $(shell command -v $(1) 2>/dev/null)
+GOLANGCI_LINT ?= $(or $(call installed,golangci-lint),$(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2)
+ACTIONLINT    ?= $(or $(call installed,actionlint),$(GO) run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12)
+
+# All targets except race share one set of compiled packages. Vet runs once, in lint.
+export CGO_ENABLED := 0
+TEST := $(GO) test -count=1 -vet=off
+
+# Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
+# has one goroutine. test/settings is very slow with it. `make soak` includes them all.
+NO_RACE ?= /test/(node|golden|replication|lint|settings|sim|sim/control)$$
+# Seeds per simulator under the race detector; empty for the defaults of the tests.
+RACE_SEEDS ?= 1
+
+SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
-.PHONY: help build cross run test race lint interop differential sim chaos mutants bench fuzz clean
+.PHONY: help build cross dist run test race lint vulncheck interop differential sim $(SIMULATORS) chaos mutants soak
+.PHONY: bench fuzz clean
 
 help: ## list the targets
-	@grep -E '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)/  make \1|\2/' | column -t -s '|'
+	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## build the static binary into bin/stele
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
+	$(GO) build -trimpath -ldflags '-s -w' -o bin/stele ./cmd/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
 	for os in linux darwin; do for arch in amd64 arm64; do \
-		CGO_ENABLED=0 GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
+		GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
 	done; done
+
+dist: ## build release archives and their checksums into bin/dist
+	rm -rf bin/dist && mkdir -p bin/dist
+	for os in linux darwin; do for arch in amd64 arm64; do \
+		GOOS=$$os GOARCH=$$arch $(GO) build -trimpath -ldflags '-s -w' -o bin/dist/stele ./cmd/stele && \
+		tar -czf bin/dist/stele-$$os-$$arch.tar.gz LICENSE README.md -C bin/dist stele || exit 1; \
+	done; done
+	cd bin/dist && rm stele && sha256sum *.tar.gz >SHA256SUMS
 
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve
 
 test: ## unit, golden and property tests; needs Go alone
-	$(GO) test -count=1 -skip '^TestFaultAtEveryOperation$$' ./...
-	$(GO) test -count=1 -v -run '^TestFaultAtEveryOperation$$' ./test/sim/storage
+	$(TEST) -skip '^TestFaultAtEveryOperation$$' ./...
+	$(TEST) -v -run '^TestFaultAtEveryOperation$$' ./test/sim/storage
 
-race: ## the same under the race detector; needs a C compiler
-	$(GO) test -count=1 -race -timeout 30m ./...
+race: ## the in-process tests under the race detector; needs a C compiler
+	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m $$($(GO) list ./... | grep -Ev '$(NO_RACE)')
 
-lint: ## gofmt, vet and staticcheck
-	@test -z "$$(gofmt -l $(FILES))" || { echo "gofmt would change:"; gofmt -l $(FILES); exit 1; }
-	$(GO) vet ./...
-	$(GO) vet -tags interop,chaos,failpoints,mutants ./...
-	$(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
-	cd test/interop/goclients && $(GO) vet ./... && $(GO) run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
+lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
+	$(GOLANGCI_LINT) run ./...
+	$(GOLANGCI_LINT) run --build-tags failpoints ./internal/vfs
+	cd test/interop/goclients && $(GOLANGCI_LINT) run ./...
+	$(ACTIONLINT) .github/workflows/*.yml
+
+vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerability database
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
 
 interop: ## other people's clients and Apache Kafka's own tools against a running node
 	test/interop/run.sh
 
-differential: ## the same requests to Apache Kafka and to a node, answers compared; TURN=n as CI does
-	test/differential/run.sh
+differential: ## the same requests to Apache Kafka and to a node, answers compared; SEED=n for a fixed seed
+	$(if $(SEED),STELE_DIFFERENTIAL_SEED=$(SEED)) test/differential/run.sh
 
-sim: ## the simulators, and several brokers; SEEDS=n, ROUNDS=n for more
-	SEEDS=$(SEEDS) $(GO) test ./test/sim -count=1 -timeout 3h -run TestGroupSim
-	SEEDS=$$((($(SEEDS) * 5 + 5) / 6)) $(GO) test ./test/sim -count=1 -timeout 3h -v -run TestTransactionSim
-	ROUNDS=$(ROUNDS) $(GO) test ./test/replication -count=1 -timeout 60m
-	SEEDS=$(SEEDS) $(GO) test ./test/sim/storage -count=1 -v -run 'TestStorageSim|TestPowerLoss'
-	SEEDS=$$((($(SEEDS) + 29) / 30)) $(GO) test ./test/sim/control -count=1 -timeout 3h -v -run ControlSim
-	SEEDS=$$((($(SEEDS) + 5) / 6)) $(GO) test ./test/sim/cluster -count=1 -v -run TestClusterSim -timeout 3h
-	SEEDS=$$((($(SEEDS) + 9) / 10)) $(GO) test ./test/sim/cluster -count=1 -run TestConsumerModel -timeout 3h
+sim: $(SIMULATORS) ## the simulators, in virtual time and safe with -j; SEEDS=n for more
+
+# $(call simulate,divisor,package,pattern) runs SEEDS/divisor seeds, rounded up.
+simulate = SEEDS=$$((($(SEEDS) + $(1) - 1) / $(1))) $(TEST) -timeout 3h -v $(2) -run '$(3)'
+# TURN=n selects one of three seed ranges for the group and transaction simulators.
+ROTATE = FROM=$$((1 + $(or $(TURN),0) % 3 * $(SEEDS)))
+
+sim-group:
+	$(ROTATE) $(call simulate,1,./test/sim,TestGroupSim)
+sim-txn:
+	$(ROTATE) $(call simulate,1,./test/sim,TestTransactionSim)
+sim-storage:
+	$(call simulate,1,./test/sim/storage,TestStorageSim|TestPowerLoss)
+sim-control:
+	$(call simulate,30,./test/sim/control,ControlSim$$)
+sim-cluster:
+	$(call simulate,6,./test/sim/cluster,TestClusterSim)
+sim-consumer:
+	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
 
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	MINUTES=$(MINUTES) test/chaos/run.sh
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
 	test/sim/mutants.sh
+
+soak: ## the long runs, with fresh seeds for chaos and differential; takes hours and needs root
+	$(MAKE) cross
+	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
+	$(MAKE) sim SEEDS=3000
+	ROUNDS=20 $(TEST) -timeout 1h ./test/replication
+	$(MAKE) differential
+	FIRE=5m $(MAKE) chaos MINUTES=45
+	$(MAKE) mutants TURN=
+	$(MAKE) fuzz
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
 	bench/run.sh -rows '$(ROWS)'

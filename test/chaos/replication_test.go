@@ -37,8 +37,8 @@ func TestReplicationUnderFire(t *testing.T) {
 	gapless, written, withGaps := topics[:2], topics[:3], topics[2:]
 	createTopics(t, c.front, 3, 3, topics...)
 	// A replica cannot know the retry of a batch that was compacted away before it read it: the lag outlasts every fault.
-	length := fireTime(t, 140*time.Second)
-	lag := fmt.Sprint("min.compaction.lag.ms=", min(length/2, 90*time.Second).Milliseconds())
+	length := fireTime(t, 70*time.Second)
+	lag := fmt.Sprint("min.compaction.lag.ms=", min(max(length/2, 50*time.Second), 90*time.Second).Milliseconds())
 	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact", lag})
 	c.settled("at the start", topics...)
 

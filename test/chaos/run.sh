@@ -7,7 +7,7 @@
 # MINUTES=n     how long (default 5): once through everything, then the loops again, each with a seed of its own,
 #               while another turn fits. Under 2 minutes a part by turns, which part the seed decides.
 # ROUNDS=n      how often three nodes are hurt under an admin workload (default 30 from 10 minutes on, else 5)
-# FIRE=30m      how long three nodes are hurt under producers and groups (default 140s)
+# FIRE=30m      how long three nodes are hurt under producers and groups (default 70s)
 # CHAOS_SEED=n  begins with this seed, to repeat a failure
 set -euo pipefail
 
@@ -20,7 +20,7 @@ deadline=$((SECONDS + minutes * 60))
 
 turn() {
 	echo "=== seed $1: ${*:2}"
-	CHAOS_SEED=$1 "${GO:-go}" test -tags chaos ./test/chaos -count=1 -parallel 6 -timeout 2h -v "${@:2}"
+	CHAOS_SEED=$1 "${GO:-go}" test -vet=off -tags chaos ./test/chaos -count=1 -parallel 6 -timeout 2h -v "${@:2}"
 }
 
 if [ $# -gt 0 ]; then
@@ -39,7 +39,7 @@ if [ "$minutes" -lt 2 ]; then
 	exit
 fi
 # Of the kills under flush.messages=1, and of the rounds of three nodes, a part by turns: a hundred and more take MINUTES.
-export KILLS=${KILLS:-$((minutes >= 10 ? 200 : 40))} ROUNDS=${ROUNDS:-$((minutes >= 10 ? 30 : 5))}
+export KILLS=${KILLS:-$((minutes >= 10 ? 200 : 25))} ROUNDS=${ROUNDS:-$((minutes >= 10 ? 30 : 5))}
 turn "$seed"
 while [ $((deadline - SECONDS)) -gt 90 ]; do
 	seed=$((seed + 1))

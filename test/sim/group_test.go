@@ -131,12 +131,12 @@ func number(t *testing.T, name string, def uint64) uint64 {
 	return n
 }
 
-// seeds are those that the environment asks for: SEED alone, or SEEDS of them, or else so many.
+// seeds returns the range to run: SEED alone, or SEEDS seeds (default def) starting at FROM (default 1).
 func seeds(t *testing.T, def uint64) (first, runs uint64) {
 	if os.Getenv("SEED") != "" {
 		return number(t, "SEED", 1), 1
 	}
-	return 1, number(t, "SEEDS", def)
+	return number(t, "FROM", 1), number(t, "SEEDS", def)
 }
 
 func TestGroupSim(t *testing.T) {

@@ -58,7 +58,9 @@ func TestClusterSim(t *testing.T) {
 		})
 	}
 	t.Logf("%d seeds: %+v\n%s", n, total, seen)
-	if rare := seen.below(20); n >= 100 && len(rare) > 0 && !t.Failed() {
-		t.Errorf("seen fewer than 20 times: %q", rare)
+	// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 100, 5 at 50, 1 at 25.
+	minimum := min(n*n/500, 20)
+	if rare := seen.below(minimum); len(rare) > 0 && !t.Failed() {
+		t.Errorf("seen fewer than %d times: %q", minimum, rare)
 	}
 }
