@@ -60,7 +60,7 @@ func TestClusterSim(t *testing.T) {
 	t.Logf("%d seeds: %+v\n%s", n, total, seen)
 	// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 100, 5 at 50, 1 at 25.
 	minimum := min(n*n/500, 20)
-	if rare := seen.below(minimum); len(rare) > 0 && !t.Failed() {
+	if rare := seen.below(int64(minimum)); len(rare) > 0 && !t.Failed() {
 		t.Errorf("seen fewer than %d times: %q", minimum, rare)
 	}
 }
