@@ -358,7 +358,7 @@ func TestHTTP(t *testing.T) {
 		}
 	}
 	known := map[string]bool{}
-	for _, m := range slices.Concat(server.Metrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics()) {
+	for _, m := range slices.Concat(server.Metrics(), server.SessionMetrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics()) {
 		known[m.Name] = true
 	}
 	_, partitions := get("/metrics/partitions?topic=t-http")

@@ -58,7 +58,7 @@ The number of series does not grow with partitions: what concerns single partiti
 			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", code(m.Name), m.Kind, cell(m.Help), code(m.Kafka))
 		}
 	}
-	table("Clients and requests", server.Metrics())
+	table("Clients and requests", slices.Concat(server.Metrics(), server.SessionMetrics()))
 	table("Node, partitions, topics, groups and disks", nodeMetrics.Metrics())
 	table("One topic: `/metrics/partitions?topic=NAME`", partitionCatalog.Metrics())
 	return b.String()

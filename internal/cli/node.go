@@ -189,6 +189,7 @@ func (n *node) listen() error {
 	}
 	opts.MaxResponse, opts.BudgetSize = n.memory().response, n.memory().stage
 	opts.MaxSockets = min(opts.MaxSockets, int(memoryLimit()/connectionMemory))
+	opts.CollectGarbage = true
 	n.server = server.New(opts)
 	if err := n.server.Start(); err != nil {
 		return err

@@ -21,12 +21,6 @@ var errUnknownElement = errors.New("an access rule or filter with an unknown ele
 // noAuthorizer is SECURITY_DISABLED in the words of those requests.
 var noAuthorizer = &controller.Error{Err: kerr.SecurityDisabled, Message: "No Authorizer is configured."}
 
-// hasAuthorizer says whether somebody looks at access rules.
-func (r *Request) hasAuthorizer() bool {
-	_, none := r.conn.srv.opts.Authorizer.(security.AllowAll)
-	return !none
-}
-
 func (a *brokerAPI) describeACLs(r *Request) Response { return describedACLs(r, a.image()) }
 
 func (a *ControllerAPI) describeACLs(r *Request) Response {
@@ -43,10 +37,10 @@ func describedACLs(r *Request, image *metadata.Image) Response {
 	switch {
 	case filter.Unknown():
 		return CloseConnection(errUnknownElement)
-	case !r.mayCluster(security.Describe):
+	case !authorizeCluster(r, security.Describe):
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 		return Reply(resp)
-	case !r.hasAuthorizer():
+	case !r.HasAuthorizer():
 		resp.ErrorCode, resp.ErrorMessage = kerr.SecurityDisabled.Code, new("No Authorizer is configured on the broker")
 		return Reply(resp)
 	}
@@ -74,7 +68,7 @@ func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
 			return nil, errUnknownElement
 		}
 	}
-	if err := r.mayChangeACLs(); err != nil {
+	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
 	reply, err := do[controller.CreateACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.CreateACLs(at, req) })
@@ -93,12 +87,12 @@ func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// mayChangeACLs is why the client may not, nil if it may.
-func (r *Request) mayChangeACLs() error {
+// checkAlterACLs is why the client may not, nil if it may.
+func checkAlterACLs(r *Request) error {
 	switch {
-	case !r.mayCluster(security.Alter):
+	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed
-	case !r.hasAuthorizer():
+	case !r.HasAuthorizer():
 		return noAuthorizer
 	}
 	return nil
@@ -112,7 +106,7 @@ func (a *ControllerAPI) deleteACLs(r *Request) (kmsg.Response, error) {
 			return nil, errUnknownElement
 		}
 	}
-	if err := r.mayChangeACLs(); err != nil {
+	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
 	reply, err := do[controller.DeleteACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.DeleteACLs(at, req) })

@@ -7,8 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -69,8 +67,7 @@ func (t traffic) used() int64 { return t.clients.used() + t.admin.used() + t.con
 func (c *conn) budgetsFor(key int16) *budgets {
 	t := &c.srv.traffic
 	if c.ln.scope == wire.ScopeController {
-		if key == wire.KeyQuorumPeer || key == wire.KeyFetch || key == wire.KeyApiVersions ||
-			clusterHandlers[key] != nil && key != int16(kmsg.Envelope) {
+		if key == wire.KeyApiVersions || c.ln.handlers[key].ControlPlane {
 			return t.control
 		}
 		return t.admin
@@ -84,6 +81,9 @@ func (c *conn) budgetsFor(key int16) *budgets {
 
 // fromBroker reports whether the request comes from a verified broker of this cluster.
 func (r *Request) fromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
+
+// Administrative reports whether the request arrived on a controller listener and is not control-plane traffic.
+func (r *Request) Administrative() bool { return r.budgets == r.conn.srv.traffic.admin }
 
 var (
 	errTooSlow   = errors.New("the client sent or read too slowly while other requests were queued for memory")
@@ -102,7 +102,7 @@ func (c *conn) checkPeer() error {
 
 // hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
 // request can wait for anything. If the memory is needed for other requests, a long poll's context ends, and another
-// client request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
+// txnClient request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
 func (r *Request) hold(n int64, longPoll bool) error {
 	c := r.conn
 	if r.fromBroker() {
@@ -131,6 +131,9 @@ func (r *Request) hold(n int64, longPoll bool) error {
 	return nil
 }
 
+// ShrinkHold reduces the memory charged by Hold to n bytes.
+func (r *Request) ShrinkHold(n int64) { r.handling.shrink(n) }
+
 // releaseAdmission returns the memory under which the request was received and decoded.
 func (r *Request) releaseAdmission() {
 	r.receiving.release()
@@ -150,7 +153,7 @@ func (r *Request) releaseRequest() {
 // collectBefore runs the garbage collector before an allocation of n bytes under g, if n is a large part of the budget
 // and more such requests are queued. Served back to back, they would allocate faster than their memory is reclaimed.
 func (c *conn) collectBefore(n int64, g *grant) {
-	if n > max(c.srv.opts.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
+	if o := &c.srv.opts; o.CollectGarbage && n > max(o.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
 		runtime.GC()
 	}
 }

@@ -75,7 +75,7 @@ func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T
 			{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker},
 			{Name: "CONTROLLER", Address: "127.0.0.1:0", Scope: wire.ScopeController},
 		},
-		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController,
+		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController, ControlPlane: true,
 			Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}},
 	})
 	s.traffic.clients.decoding.exhaust(t)

@@ -199,7 +199,7 @@ func (a *brokerAPI) screenOne(r *Request, resource configResource, ops []configO
 	case kmsg.ConfigResourceTypeTopic, kmsg.ConfigResourceTypeClientMetrics, kmsg.ConfigResourceTypeGroupConfig:
 		return nil
 	case kmsg.ConfigResourceTypeBroker:
-		if !r.mayCluster(security.AlterConfigs) {
+		if !authorizeCluster(r, security.AlterConfigs) {
 			return kerr.ClusterAuthorizationFailed
 		}
 		if resource.name != "" {
@@ -209,7 +209,7 @@ func (a *brokerAPI) screenOne(r *Request, resource configResource, ops []configO
 		}
 		return configView{a.image(), a.Config, nodeLoggers{id: a.ID}}.checkBrokerChange(resource.name, ops, r.Key)
 	case kmsg.ConfigResourceTypeBrokerLogger:
-		if !r.mayCluster(security.AlterConfigs) {
+		if !authorizeCluster(r, security.AlterConfigs) {
 			return kerr.ClusterAuthorizationFailed
 		}
 		if r.Key == int16(kmsg.AlterConfigs) {

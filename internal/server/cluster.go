@@ -40,8 +40,8 @@ func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest
 	resp.ClusterID = a.ClusterID
 	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = 0
-		if r.mayCluster(security.Describe) {
-			resp.ClusterAuthorizedOperations = r.operations(security.TheCluster, clusterOperations)
+		if authorizeCluster(r, security.Describe) {
+			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 		}
 	}
 	var alive []int32

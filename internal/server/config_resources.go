@@ -15,7 +15,7 @@ import (
 // metrics that were given some, and all brokers and topics. v0 knows subscriptions alone; v1 asks by type.
 func (a *brokerAPI) listConfigResources(r *Request, req *kmsg.ListConfigResourcesRequest) *kmsg.ListConfigResourcesResponse {
 	resp := req.ResponseKind().(*kmsg.ListConfigResourcesResponse)
-	if !r.mayCluster(security.DescribeConfigs) {
+	if !authorizeCluster(r, security.DescribeConfigs) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}

@@ -87,7 +87,7 @@ func (v configView) entries(r *Request, asked *kmsg.DescribeConfigsRequestResour
 	}
 	switch asked.ResourceType {
 	case kmsg.ConfigResourceTypeTopic:
-		if !r.mayTopic(security.DescribeConfigs, asked.ResourceName) {
+		if !authorizeTopic(r, security.DescribeConfigs, asked.ResourceName) {
 			return nil, kerr.TopicAuthorizationFailed
 		}
 		if wrong := kafka.ValidTopicName(asked.ResourceName); wrong != "" {
@@ -98,7 +98,7 @@ func (v configView) entries(r *Request, asked *kmsg.DescribeConfigsRequestResour
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeTopic(stored(metadata.ResourceTopic)), nil
 	case kmsg.ConfigResourceTypeGroupConfig:
-		if !r.mayGroup(security.DescribeConfigs, asked.ResourceName) {
+		if !authorizeGroup(r, security.DescribeConfigs, asked.ResourceName) {
 			return nil, kerr.GroupAuthorizationFailed
 		}
 		if asked.ResourceName == "" {
@@ -106,7 +106,7 @@ func (v configView) entries(r *Request, asked *kmsg.DescribeConfigsRequestResour
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeGroup(stored(metadata.ResourceGroup)), nil
 	}
-	if !r.mayCluster(security.DescribeConfigs) {
+	if !authorizeCluster(r, security.DescribeConfigs) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	switch asked.ResourceType {

@@ -366,7 +366,7 @@ func (c *conn) wake() {
 }
 
 // answer runs and answers requests in order until the queue is closed. After a failed write, or when the
-// client has gone, what is left is only let go.
+// txnClient has gone, what is left is only let go.
 func (c *conn) answer() {
 	for r := range c.queue {
 		if c.ctx.Err() == nil {

@@ -49,15 +49,15 @@ func (a *brokerAPI) heartbeatConsumer(r *Request, req *kmsg.ConsumerGroupHeartbe
 	if !a.servesConsumerGroups() {
 		return nil, kerr.UnsupportedVersion
 	}
-	if !r.mayGroup(security.Read, req.Group) {
+	if !authorizeGroup(r, security.Read, req.Group) {
 		return nil, kerr.GroupAuthorizationFailed
 	}
 	for _, topic := range req.SubscribedTopicNames {
-		if !r.mayTopic(security.Describe, topic) {
+		if !authorizeTopic(r, security.Describe, topic) {
 			return nil, kerr.TopicAuthorizationFailed
 		}
 	}
-	mayDescribe := func(topic string) bool { return r.mayTopic(security.Describe, topic) }
+	mayDescribe := func(topic string) bool { return authorizeTopic(r, security.Describe, topic) }
 	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe}, req)
 }
 
@@ -99,7 +99,7 @@ func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDes
 	switch {
 	case !a.servesConsumerGroups():
 		return kerr.UnsupportedVersion
-	case !r.mayGroup(security.Describe, out.Group):
+	case !authorizeGroup(r, security.Describe, out.Group):
 		return kerr.GroupAuthorizationFailed
 	case out.Group == "":
 		return group.ErrInvalidGroupID
@@ -115,7 +115,7 @@ func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDes
 	for _, m := range described.Members {
 		for _, list := range [][]group.DescribedTopic{m.Assigned, m.Target} {
 			for _, t := range list {
-				if !r.mayTopic(security.Describe, t.Topic) {
+				if !authorizeTopic(r, security.Describe, t.Topic) {
 					return kerr.TopicAuthorizationFailed
 				}
 			}
@@ -132,7 +132,7 @@ func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDes
 		out.Members = append(out.Members, member)
 	}
 	if req.IncludeAuthorizedOperations {
-		out.AuthorizedOperations = r.operations(security.Resource{Type: security.Group, Name: out.Group}, groupOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group}, groupOperations)
 	}
 	return nil
 }

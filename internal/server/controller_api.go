@@ -24,12 +24,13 @@ import (
 // metadata log for its observers, and the administrative requests that brokers
 // forward.
 type ControllerAPI struct {
-	opened    chan struct{}
-	clusterID string
-	host      *quorum.Host
-	node      ControllerNode
-	watch     *brokerWatch
-	adminSlot chan struct{} // held by the administrative request that is queued for the controller
+	opened      chan struct{}
+	clusterID   string
+	host        *quorum.Host
+	node        ControllerNode
+	watch       *brokerWatch
+	forwardable map[int16]controllerHandler
+	adminSlot   chan struct{} // held by the administrative request that is queued for the controller
 }
 
 // ControllerNode is what a controller knows of the process it runs in.
@@ -51,6 +52,7 @@ type ControllerNode struct {
 func NewControllerAPI(clusterID string) *ControllerAPI {
 	return &ControllerAPI{
 		opened: make(chan struct{}), clusterID: clusterID, watch: newBrokerWatch(), adminSlot: make(chan struct{}, 1),
+		forwardable: forwardableHandlers(),
 	}
 }
 
@@ -89,80 +91,6 @@ func (a *ControllerAPI) Open(host *quorum.Host, node ControllerNode) {
 	a.watch.start(a.followActivity)
 }
 
-// controllerHandler answers one request. An error is one of the whole request: it is answered by failedResponse.
-type controllerHandler func(a *ControllerAPI, r *Request) (kmsg.Response, error)
-
-// forwardableHandlers are the APIs that a client may send itself, or through a broker in an Envelope. Each asks
-// the authorizer for what it does.
-var forwardableHandlers = map[int16]controllerHandler{
-	int16(kmsg.CreateTopics):            (*ControllerAPI).createTopics,
-	int16(kmsg.DeleteTopics):            (*ControllerAPI).deleteTopics,
-	int16(kmsg.CreatePartitions):        (*ControllerAPI).createPartitions,
-	int16(kmsg.AlterConfigs):            (*ControllerAPI).alterConfigs,
-	int16(kmsg.IncrementalAlterConfigs): (*ControllerAPI).incrementalAlterConfigs,
-	int16(kmsg.DescribeQuorum):          (*ControllerAPI).describeQuorum,
-	int16(kmsg.UpdateFeatures):          (*ControllerAPI).updateFeatures,
-	int16(kmsg.AlterClientQuotas):       (*ControllerAPI).alterClientQuotas,
-	int16(kmsg.ElectLeaders):            (*ControllerAPI).electLeaders,
-	int16(kmsg.UnregisterBroker):        (*ControllerAPI).unregisterBroker,
-
-	int16(kmsg.UnregisterController): (*ControllerAPI).unregisterController,
-
-	int16(kmsg.CreateACLs):                (*ControllerAPI).createACLs,
-	int16(kmsg.DeleteACLs):                (*ControllerAPI).deleteACLs,
-	int16(kmsg.AlterUserSCRAMCredentials): (*ControllerAPI).alterScram,
-	int16(kmsg.CreateDelegationToken):     (*ControllerAPI).createToken,
-	int16(kmsg.RenewDelegationToken):      (*ControllerAPI).renewToken,
-	int16(kmsg.ExpireDelegationToken):     (*ControllerAPI).expireToken,
-
-	int16(kmsg.AddRaftVoter):    (*ControllerAPI).addVoter,
-	int16(kmsg.RemoveRaftVoter): (*ControllerAPI).removeVoter,
-
-	int16(kmsg.AlterPartitionAssignments):  (*ControllerAPI).alterReassignments,
-	int16(kmsg.ListPartitionReassignments): (*ControllerAPI).listReassignments,
-}
-
-// clusterHandlers are the APIs of the cluster's own nodes: who sends them must be allowed CLUSTER_ACTION.
-var clusterHandlers = map[int16]controllerHandler{
-	int16(kmsg.FetchSnapshot):          (*ControllerAPI).fetchSnapshot,
-	int16(kmsg.BrokerRegistration):     (*ControllerAPI).registerBroker,
-	int16(kmsg.BrokerHeartbeat):        (*ControllerAPI).brokerHeartbeat,
-	int16(kmsg.AlterPartition):         (*ControllerAPI).alterPartition,
-	int16(kmsg.AllocateProducerIDs):    (*ControllerAPI).allocateProducerIDs,
-	int16(kmsg.AssignReplicasToDirs):   (*ControllerAPI).assignReplicasToDirs,
-	int16(kmsg.ControllerRegistration): (*ControllerAPI).registerController,
-	int16(kmsg.Envelope):               (*ControllerAPI).envelope,
-}
-
-// Handlers are the APIs of a controller listener.
-func (a *ControllerAPI) Handlers() []Handler {
-	handlers := []Handler{
-		a.on(int16(kmsg.DescribeCluster), func(a *ControllerAPI, r *Request) Response { return Reply(a.describeCluster(r)) }),
-		a.on(int16(kmsg.DescribeACLs), (*ControllerAPI).describeACLs),
-		a.on(int16(kmsg.DescribeUserSCRAMCredentials), func(a *ControllerAPI, r *Request) Response { return a.answer(r, (*ControllerAPI).describeScram) }),
-		a.on(int16(kmsg.DescribeDelegationToken), func(a *ControllerAPI, r *Request) Response { return a.answer(r, (*ControllerAPI).describeTokens) }),
-		a.on(int16(kmsg.DescribeConfigs), func(a *ControllerAPI, r *Request) Response {
-			return Reply(a.describeConfigs(r, r.Msg.(*kmsg.DescribeConfigsRequest)))
-		}),
-	}
-	for i := range handlers {
-		handlers[i] = describing(handlers[i])
-	}
-	handlers = append(handlers, a.on(wire.KeyFetch, (*ControllerAPI).fetchMetadata))
-	for key, handle := range forwardableHandlers {
-		handlers = append(handlers, a.on(key, func(a *ControllerAPI, r *Request) Response { return a.answer(r, handle) }))
-	}
-	for key, handle := range clusterHandlers {
-		handlers = append(handlers, a.on(key, func(a *ControllerAPI, r *Request) Response {
-			if !r.mayCluster(security.ClusterAction) {
-				return Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
-			}
-			return a.answer(r, handle)
-		}))
-	}
-	return handlers
-}
-
 func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
 	before := a.host.Committed()
 	resp, err := handle(a, r)
@@ -172,24 +100,13 @@ func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
 	if err != nil {
 		resp = failedResponse(r.Msg, err)
 	}
-	r.tellChanges(before, resp)
+	recordChanges(r, before, resp)
 	answer := Reply(resp)
 	if throttled, ok := resp.(kmsg.ThrottleResponse); ok {
 		wait, _ := throttled.Throttle()
 		answer = answer.Muting(time.Duration(wait) * time.Millisecond)
 	}
 	return answer
-}
-
-func (a *ControllerAPI) on(key int16, handle func(a *ControllerAPI, r *Request) Response) Handler {
-	return Handler{Key: key, Scopes: wire.ScopeController, Handle: func(r *Request) Response {
-		select {
-		case <-a.opened:
-			return handle(a, r)
-		case <-r.Context().Done():
-			return CloseConnection(r.Context().Err())
-		}
-	}}
 }
 
 // do runs one request on the controller. T is its reply.
@@ -202,7 +119,7 @@ func do[T any](a *ControllerAPI, r *Request, request func(c *controller.Controll
 	ctx, cancel := patience(r)
 	defer cancel()
 	release := func() {}
-	if r.budgets == r.conn.srv.traffic.admin {
+	if r.Administrative() {
 		select {
 		case a.adminSlot <- struct{}{}:
 			release = sync.OnceFunc(func() { <-a.adminSlot })
@@ -268,7 +185,7 @@ func faultMessage(fault *controller.Error) *string {
 // fetchMetadata serves the metadata log to observers.
 func (a *ControllerAPI) fetchMetadata(r *Request) Response {
 	req := r.Fetch
-	if !r.mayCluster(security.ClusterAction) {
+	if !authorizeCluster(r, security.ClusterAction) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return Reply(resp)
@@ -286,7 +203,7 @@ func (a *ControllerAPI) fetchSnapshot(r *Request) (kmsg.Response, error) {
 
 func (a *ControllerAPI) describeQuorum(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DescribeQuorumRequest)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	ctx, cancel := patience(r)
@@ -297,7 +214,7 @@ func (a *ControllerAPI) describeQuorum(r *Request) (kmsg.Response, error) {
 func (a *ControllerAPI) updateFeatures(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UpdateFeaturesRequest)
 	resp := req.ResponseKind().(*kmsg.UpdateFeaturesResponse)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	ctx, cancel := patience(r)
@@ -332,7 +249,7 @@ func (a *ControllerAPI) describeCluster(r *Request) kmsg.Response {
 	}
 	image := a.host.Committed()
 	switch {
-	case !r.mayCluster(security.Alter):
+	case !authorizeCluster(r, security.Alter):
 		return fail(kerr.ClusterAuthorizationFailed)
 	case req.Version == 0:
 		return fail(kerr.InvalidRequest)
@@ -355,7 +272,7 @@ func (a *ControllerAPI) describeCluster(r *Request) kmsg.Response {
 		resp.Brokers = append(resp.Brokers, b)
 	}
 	if req.IncludeClusterAuthorizedOperations {
-		resp.ClusterAuthorizedOperations = r.operations(security.TheCluster, clusterOperations)
+		resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 	}
 	return resp
 }

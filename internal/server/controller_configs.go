@@ -91,15 +91,15 @@ func askAlterConfigs(r *Request, kind kmsg.ConfigResourceType, name string) alte
 	answer.ResourceType, answer.ResourceName = kind, name
 	switch kind {
 	case kmsg.ConfigResourceTypeTopic:
-		if !r.mayTopic(security.AlterConfigs, name) {
+		if !authorizeTopic(r, security.AlterConfigs, name) {
 			answer.ErrorCode = kerr.TopicAuthorizationFailed.Code
 		}
 	case kmsg.ConfigResourceTypeGroupConfig:
-		if !r.mayGroup(security.AlterConfigs, name) {
+		if !authorizeGroup(r, security.AlterConfigs, name) {
 			answer.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		}
 	default:
-		if !r.mayCluster(security.AlterConfigs) {
+		if !authorizeCluster(r, security.AlterConfigs) {
 			answer.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // electLeaders elects preferred leaders, or (v1, KIP-460) any live replica where there is no leader.
 func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ElectLeadersRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.ElectLeadersReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.ElectLeaders(at, req) })
@@ -41,7 +41,7 @@ func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
 // factor changes (KIP-860).
 func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.AlterReassignmentsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -69,7 +69,7 @@ func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
 // listReassignments lists the partitions that are on the move.
 func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ListPartitionReassignmentsRequest)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := a.host.Do(r.Context(), func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
@@ -97,7 +97,7 @@ func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
 // unregisterBroker removes a broker from the cluster's metadata (KIP-631): one that will not come back.
 func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterBrokerRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
@@ -112,7 +112,7 @@ func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
 // unregisterController removes a controller that has no vote from the cluster's metadata: one that will not come back.
 func (a *ControllerAPI) unregisterController(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterControllerRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool { return v.VoterID == req.ControllerID })

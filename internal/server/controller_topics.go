@@ -14,10 +14,10 @@ import (
 // that may not be created are answered after all others.
 func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	everything := r.mayCluster(security.Create)
+	everything := authorizeCluster(r, security.Create)
 	allowed := *req
 	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
-		return !everything && !r.mayTopic(security.Create, t.Topic)
+		return !everything && !authorizeTopic(r, security.Create, t.Topic)
 	})
 	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreateTopics(at, &allowed)
@@ -32,7 +32,7 @@ func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
 	}
 	for i := range req.Topics {
 		name := req.Topics[i].Topic
-		if !everything && !r.mayTopic(security.Create, name) {
+		if !everything && !authorizeTopic(r, security.Create, name) {
 			t := kmsg.NewCreateTopicsResponseTopic()
 			t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor = name, kerr.TopicAuthorizationFailed.Code, -1, -1
 			resp.Topics = append(resp.Topics, t)
@@ -49,7 +49,7 @@ func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopic
 		return t
 	}
 	t.TopicID = created.TopicID
-	if !r.mayTopic(security.DescribeConfigs, created.Name) {
+	if !authorizeTopic(r, security.DescribeConfigs, created.Name) {
 		t.ConfigErrorCode, t.Configs = kerr.TopicAuthorizationFailed.Code, nil
 		return t
 	}
@@ -88,9 +88,9 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 		switch {
 		case name == "":
 			allowed.Topics = append(allowed.Topics, t)
-		case !r.mayTopic(security.Describe, name):
+		case !authorizeTopic(r, security.Describe, name):
 			resp.Topics = append(resp.Topics, refused)
-		case !r.mayTopic(security.Delete, name):
+		case !authorizeTopic(r, security.Delete, name):
 			refused.Topic = &name
 			resp.Topics = append(resp.Topics, refused)
 		default:
@@ -122,7 +122,7 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 func (a *ControllerAPI) createPartitions(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req
-	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !r.mayTopic(security.Alter, t.Topic) })
+	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !authorizeTopic(r, security.Alter, t.Topic) })
 	reply, throttle, err := doCharged[controller.CreatePartitionsReply](a, r, 3, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreatePartitions(at, &allowed)
 	})
@@ -137,7 +137,7 @@ func (a *ControllerAPI) createPartitions(r *Request) (kmsg.Response, error) {
 		resp.Topics = append(resp.Topics, t)
 	}
 	for i := range req.Topics {
-		if name := req.Topics[i].Topic; !r.mayTopic(security.Alter, name) {
+		if name := req.Topics[i].Topic; !authorizeTopic(r, security.Alter, name) {
 			t := kmsg.NewCreatePartitionsResponseTopic()
 			t.Topic, t.ErrorCode = name, kerr.TopicAuthorizationFailed.Code
 			resp.Topics = append(resp.Topics, t)

@@ -58,7 +58,7 @@ const voterTimeout = 15 * time.Second
 
 func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32, dir kafka.UUID) error {
 	switch {
-	case !r.mayCluster(security.Alter):
+	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed
 	case clusterID != nil && *clusterID != a.clusterID:
 		return quorum.ErrInconsistentClusterID

@@ -21,6 +21,11 @@ type Handler struct {
 	Scopes wire.Scope
 	// MaxVersion, when above 0, advertises and serves fewer versions than the protocol table has.
 	MaxVersion int16
+	// LargeResponse marks a read-only API whose response can be much larger than its request. Its handler may run more
+	// than once per request; see Request.Reserve.
+	LargeResponse bool
+	// ControlPlane gives the API, on controller listeners, memory that administrative requests cannot use.
+	ControlPlane bool
 	// Handle answers a request. For Produce it is called in the order of the requests of a connection
 	// and must not wait for replication (it returns Later); every other request is started only when all
 	// earlier ones of its connection have been answered, and may block until its context ends.
@@ -81,6 +86,47 @@ func (r *Request) Authorize(op security.Operation, resource security.Resource) b
 	}, op, resource)
 }
 
+// HasAuthorizer reports whether the node enforces ACLs.
+func (r *Request) HasAuthorizer() bool {
+	_, none := r.conn.srv.opts.Authorizer.(security.AllowAll)
+	return !none
+}
+
+// Protected returns Listener.Protected of the listener that received the request.
+func (r *Request) Protected() bool { return r.conn.ln.protected }
+
+// Logger returns the server's logger.
+func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
+
+// Frame returns the encoded header and body. It must not be called after ReleaseBody.
+func (r *Request) Frame() []byte { return r.body.B }
+
+// ErrNotForwardable is returned by Unwrap for an API that is not allowed in an Envelope.
+var ErrNotForwardable = errors.New("the API cannot be forwarded")
+
+// Unwrap decodes the frame inside the Envelope r (KIP-590) as a request from the given client, with the same checks as
+// a direct request. The error is ErrNotForwardable, *UnsupportedError or a decoding error.
+func (r *Request) Unwrap(
+	frame []byte, principal security.Principal, client net.IP, forwardable func(key int16) bool,
+) (*Request, error) {
+	var names wire.Names // the connection's table belongs to its reader
+	h, body, err := wire.DecodeRequestHeader(frame, &names)
+	switch {
+	case err != nil:
+		return nil, err
+	case !forwardable(h.Key):
+		return nil, ErrNotForwardable
+	case !r.conn.ln.handlers.supports(h.Key, h.Version):
+		return nil, &UnsupportedError{Key: h.Key, Version: h.Version}
+	}
+	inner := &Request{
+		Forwarded: true, Key: h.Key, Version: h.Version, CorrelationID: h.CorrelationID, ClientID: h.ClientID,
+		Principal: principal, ClientAddr: client, Listener: r.Listener, Scope: r.Scope, ConnID: r.ConnID,
+		Received: r.Received, Size: len(frame), conn: r.conn, budgets: r.budgets,
+	}
+	return inner, r.conn.decode(inner, body)
+}
+
 // ReleaseBody gives the bytes of the request back before its answer is due: a Produce request that
 // waits for replication needs its records no more. Produce's records must not be touched afterwards.
 func (r *Request) ReleaseBody() {
@@ -121,6 +167,15 @@ type Response struct {
 
 // Reply answers with a message; its version is set to the request's.
 func Reply(msg kmsg.Response) Response { return Response{msg: msg} }
+
+// ReplySized is Reply for a message that occupies at most size bytes, which saves measuring it.
+func ReplySized(msg kmsg.Response, size int64) Response { return Response{msg: msg, size: size} }
+
+// Message returns the message passed to Reply or ReplySized, or nil.
+func (r Response) Message() kmsg.Response { return r.msg }
+
+// CloseReason returns the error passed to CloseConnection, or nil.
+func (r Response) CloseReason() error { return r.closing }
 
 // ReplySegments answers with a whole frame. release, which may be nil, is called once, when the
 // files are needed no more, also when the answer could not be sent.

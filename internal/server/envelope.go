@@ -34,30 +34,15 @@ func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]b
 	if n := len(req.ClientHostAddress); n != net.IPv4len && n != net.IPv6len {
 		return nil, kerr.InvalidRequest
 	}
-	var names wire.Names
-	header, body, err := wire.DecodeRequestHeader(req.RequestData, &names)
-	if err != nil {
-		return nil, kerr.UnsupportedVersion
-	}
-	handle, forwardable := forwardableHandlers[header.Key]
-	if !forwardable {
+	inner, err := r.Unwrap(req.RequestData, principal, req.ClientHostAddress, func(key int16) bool {
+		return a.forwardable[key] != nil
+	})
+	if errors.Is(err, ErrNotForwardable) {
 		return nil, kerr.InvalidRequest
-	}
-	api, known := wire.Lookup(header.Key)
-	if !known || !api.Supports(header.Version) {
+	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
-	message := kmsg.RequestForKey(header.Key)
-	message.SetVersion(header.Version)
-	if err := message.ReadFrom(body); err != nil {
-		return nil, kerr.UnsupportedVersion
-	}
-	inner := &Request{
-		Key: header.Key, Version: header.Version, CorrelationID: header.CorrelationID, ClientID: header.ClientID,
-		Principal: principal, Listener: r.Listener, Scope: r.Scope, ClientAddr: net.IP(req.ClientHostAddress), ConnID: r.ConnID,
-		Received: r.Received, Size: len(req.RequestData), Msg: message, Forwarded: true, conn: r.conn, budgets: r.budgets,
-	}
-	answer, err := handle(a, inner)
+	answer, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
 		return nil, kerr.UnsupportedVersion // which ends the client's connection
 	}
@@ -65,10 +50,10 @@ func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]b
 		if wrong := protocolError(err); wrong == kerr.NotController || wrong == kerr.NotLeaderForPartition {
 			return nil, kerr.NotController // said outside, so that the broker looks for the controller and sends the request again
 		}
-		answer = failedResponse(message, err)
+		answer = failedResponse(inner.Msg, err)
 	}
-	answer.SetVersion(header.Version)
-	data := wire.AppendResponseHeader(nil, header.Key, header.CorrelationID, answer.IsFlexible())
+	answer.SetVersion(inner.Version)
+	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, answer.IsFlexible())
 	return answer.AppendTo(data), nil
 }
 

@@ -97,7 +97,7 @@ func sessionErrorCode(err error) int16 {
 // beside what replicas answer, in the order of the request.
 func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !r.mayCluster(security.ClusterAction)
+	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
 	refused := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
@@ -115,7 +115,7 @@ func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetc
 			refused[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
 			refused[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !r.mayTopic(security.Read, name):
+		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
 			refused[i] = kerr.TopicAuthorizationFailed
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.packsZstd(image, name):
 			refused[i] = kerr.UnsupportedCompressionType

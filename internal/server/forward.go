@@ -14,24 +14,13 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// forwardedKeys are the APIs that a broker hands to the active controller, unparsed
-// (KIP-590).
-var forwardedKeys = []int16{
-	int16(kmsg.CreateTopics), int16(kmsg.DeleteTopics), int16(kmsg.CreatePartitions),
-	int16(kmsg.DescribeQuorum), int16(kmsg.UpdateFeatures), int16(kmsg.AlterClientQuotas),
-	int16(kmsg.ElectLeaders), int16(kmsg.AlterPartitionAssignments), int16(kmsg.ListPartitionReassignments), int16(kmsg.UnregisterBroker),
-	int16(kmsg.AddRaftVoter), int16(kmsg.RemoveRaftVoter), int16(kmsg.UnregisterController),
-	int16(kmsg.CreateACLs), int16(kmsg.DeleteACLs), int16(kmsg.AlterUserSCRAMCredentials),
-	int16(kmsg.CreateDelegationToken), int16(kmsg.RenewDelegationToken), int16(kmsg.ExpireDelegationToken),
-}
-
 // forwardTimeout bounds how long a request waits for a controller to take it.
 const forwardTimeout = 60 * time.Second
 
 // forward hands a request to the active controller and passes its answer on as it is:
 // the correlation id inside is the client's own.
 func (a *brokerAPI) forward(r *Request) Response {
-	answer, err := a.askController(r, r.body.B)
+	answer, err := a.askController(r, r.Frame())
 	if err != nil {
 		return notForwarded(r, err)
 	}
@@ -67,7 +56,7 @@ func (a *brokerAPI) askController(r *Request, frame []byte) ([]byte, error) {
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	})
 	if err == nil {
-		r.tellForwarded(before, answer)
+		recordForwardedChanges(r, before, answer)
 	}
 	return answer, err
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -17,7 +19,7 @@ import (
 // controller does not know the version.
 func TestM026_requests_that_no_controller_took(t *testing.T) {
 	t.Parallel()
-	keys := append([]int16{int16(kmsg.AlterConfigs), int16(kmsg.IncrementalAlterConfigs)}, forwardedKeys...)
+	keys := slices.Sorted(maps.Keys(forwardableHandlers()))
 	for _, key := range keys {
 		api, ok := wire.Lookup(key)
 		if !ok {
@@ -36,20 +38,20 @@ func TestM026_requests_that_no_controller_took(t *testing.T) {
 				{errors.New("forwarding to the controller: odd"), -1},
 			} {
 				resp := notForwarded(r, row.err)
-				if resp.msg == nil {
+				if resp.Message() == nil {
 					t.Fatalf("%s: no answer", name)
 				}
-				resp.msg.SetVersion(version)
+				resp.Message().SetVersion(version)
 				read := r.Msg.ResponseKind()
 				read.SetVersion(version)
-				if err := read.ReadFrom(resp.msg.AppendTo(nil)); err != nil {
+				if err := read.ReadFrom(resp.Message().AppendTo(nil)); err != nil {
 					t.Fatalf("%s: %v", name, err)
 				}
 				if got := firstCode(read); got != row.want {
 					t.Errorf("%s after %v: %d, want %d", name, row.err, got, row.want)
 				}
 			}
-			if notForwarded(r, broker.ErrVersionUnknownToController).closing == nil {
+			if notForwarded(r, broker.ErrVersionUnknownToController).CloseReason() == nil {
 				t.Errorf("%s: a version that the controller does not know leaves the connection open", name)
 			}
 		}

@@ -19,7 +19,7 @@ const offsetsByID = 10
 // v6 leader epoch. v7 instance id. v8 flexible. v9 member epochs. v10 topic ids.
 func (a *brokerAPI) offsetCommit(r *Request, req *kmsg.OffsetCommitRequest) *kmsg.OffsetCommitResponse {
 	image := a.image()
-	groupAllowed := r.mayGroup(security.Read, req.Group)
+	groupAllowed := authorizeGroup(r, security.Read, req.Group)
 	refused := make([][]error, len(req.Topics))
 	admitted := *req
 	admitted.Topics = nil
@@ -78,7 +78,7 @@ func (a *brokerAPI) admitOffset(r *Request, byID bool, name string, known *metad
 		name = known.Name
 	}
 	switch {
-	case !r.mayTopic(security.Read, name):
+	case !authorizeTopic(r, security.Read, name):
 		return kerr.TopicAuthorizationFailed
 	case !found:
 		return kerr.UnknownTopicOrPartition
@@ -160,7 +160,7 @@ type fetchedOffsets struct {
 
 func (a *brokerAPI) fetchGroup(r *Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool, topics []kmsg.OffsetFetchRequestGroupTopic) fetchedOffsets {
 	empty := []kmsg.OffsetFetchResponseGroupTopic{}
-	if !r.mayGroup(security.Describe, groupID) {
+	if !authorizeGroup(r, security.Describe, groupID) {
 		return fetchedOffsets{kerr.GroupAuthorizationFailed.Code, empty}
 	}
 	image := a.image()
@@ -176,7 +176,7 @@ func (a *brokerAPI) fetchGroup(r *Request, req *kmsg.OffsetFetchRequest, groupID
 		switch {
 		case req.Version >= offsetsByID && !found:
 			refused, why = append(refused, topic), append(why, kerr.UnknownTopicID.Code)
-		case !r.mayTopic(security.Describe, name):
+		case !authorizeTopic(r, security.Describe, name):
 			refused, why = append(refused, topic), append(why, kerr.TopicAuthorizationFailed.Code)
 		default:
 			ask.Topics = append(ask.Topics, group.FetchTopic{Topic: name, TopicID: id, Partitions: topic.Partitions})
@@ -197,7 +197,7 @@ func (a *brokerAPI) fetchGroup(r *Request, req *kmsg.OffsetFetchRequest, groupID
 	out := empty
 	for _, topic := range reply.Topics {
 		known, found := image.Topic(topic.Topic)
-		if all && (!r.mayTopic(security.Describe, topic.Topic) || req.Version >= offsetsByID && !found) {
+		if all && (!authorizeTopic(r, security.Describe, topic.Topic) || req.Version >= offsetsByID && !found) {
 			continue
 		}
 		t := kmsg.NewOffsetFetchResponseGroupTopic()
@@ -239,13 +239,13 @@ func failedOffsets(topics []kmsg.OffsetFetchRequestGroupTopic, code int16) []kms
 // (KIP-496).
 func (a *brokerAPI) offsetDelete(r *Request, req *kmsg.OffsetDeleteRequest) *kmsg.OffsetDeleteResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetDeleteResponse)
-	if !r.mayGroup(security.Delete, req.Group) {
+	if !authorizeGroup(r, security.Delete, req.Group) {
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		return resp
 	}
 	image := a.image()
 	refused := func(topic string, partition int32) error {
-		if !r.mayTopic(security.Read, topic) {
+		if !authorizeTopic(r, security.Read, topic) {
 			return kerr.TopicAuthorizationFailed
 		}
 		if _, ok := image.Partition(topic, partition); !ok {

@@ -53,7 +53,7 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 	topic, partitionFor := kafka.GroupTopic, a.Groups.PartitionFor
 	switch kind {
 	case groupCoordinator:
-		if !r.mayGroup(security.Describe, key) {
+		if !authorizeGroup(r, security.Describe, key) {
 			return fail(kerr.GroupAuthorizationFailed)
 		}
 	case transactionCoordinator:
@@ -96,7 +96,7 @@ func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.Join
 	var reply *group.JoinReply
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
-	if r.mayGroup(security.Read, req.Group) {
+	if authorizeGroup(r, security.Read, req.Group) {
 		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.releaseRequest)
 	}
 	if err != nil {
@@ -125,7 +125,7 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 	resp.MemberAssignment = []byte{}
 	var reply *group.SyncReply
 	err := group.ValidateSync(req)
-	if err == nil && !r.mayGroup(security.Read, req.Group) {
+	if err == nil && !authorizeGroup(r, security.Read, req.Group) {
 		err = kerr.GroupAuthorizationFailed
 	}
 	if err == nil && req.Group == "" {
@@ -147,7 +147,7 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	switch {
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 	case req.Group == "":
 		resp.ErrorCode = kerr.InvalidGroupID.Code
@@ -168,7 +168,7 @@ func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.Hear
 func (a *brokerAPI) leaveGroup(r *Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
 	resp := req.ResponseKind().(*kmsg.LeaveGroupResponse)
 	switch {
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		return resp
 	case req.Group == "":
@@ -197,7 +197,7 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group, out.AuthorizedOperations = id, operationsUnknown
 		out.Members = []kmsg.DescribeGroupsResponseGroupMember{}
-		if !r.mayGroup(security.Describe, id) {
+		if !authorizeGroup(r, security.Describe, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
 			resp.Groups = append(resp.Groups, out)
 			continue
@@ -223,7 +223,7 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 			out.Members = append(out.Members, member)
 		}
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
-			out.AuthorizedOperations = r.operations(security.Resource{Type: security.Group, Name: id}, groupOperations)
+			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id}, groupOperations)
 		}
 		if !r.reserve(&out) {
 			return resp
@@ -243,9 +243,9 @@ func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.Li
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
-	all := r.mayCluster(security.Describe)
+	all := authorizeCluster(r, security.Describe)
 	for _, g := range listed {
-		if !all && !r.mayGroup(security.Describe, g.Group) {
+		if !all && !authorizeGroup(r, security.Describe, g.Group) {
 			continue
 		}
 		out := kmsg.NewListGroupsResponseGroup()
@@ -266,7 +266,7 @@ func (a *brokerAPI) deleteGroups(r *Request, req *kmsg.DeleteGroupsRequest) *kms
 		seen[id] = true
 		out := kmsg.NewDeleteGroupsResponseGroup()
 		out.Group = id
-		if !r.mayGroup(security.Delete, id) {
+		if !authorizeGroup(r, security.Delete, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		} else if reply, err := a.Groups.DeleteGroup(r.Context(), id); err != nil {
 			out.ErrorCode = errorCode(err)

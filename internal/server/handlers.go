@@ -4,7 +4,6 @@ import (
 	"crypto/subtle"
 	"log/slog"
 	"net"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -87,76 +86,6 @@ func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
 	}
 }
 
-// on makes a handler that waits until the node is open.
-func (b *BrokerAPI) on(key int16, handle func(a *brokerAPI, r *Request) Response) Handler {
-	return Handler{Key: key, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response {
-		select {
-		case <-b.opened:
-			return handle(b.node, r)
-		case <-r.Context().Done():
-			return CloseConnection(r.Context().Err())
-		}
-	}}
-}
-
-// reply makes a handler of a function from one message to another.
-func reply[Req kmsg.Request, Resp kmsg.Response](b *BrokerAPI, handle func(a *brokerAPI, r *Request, req Req) Resp) Handler {
-	var none Req
-	return b.on(none.Key(), func(a *brokerAPI, r *Request) Response { return Reply(handle(a, r, r.Msg.(Req))) })
-}
-
-// Handlers are the APIs of a client listener. What is not in this list is not
-// advertised.
-func (b *BrokerAPI) Handlers() []Handler {
-	handlers := []Handler{
-		b.on(wire.KeyProduce, (*brokerAPI).handleProduce),
-		b.on(wire.KeyFetch, (*brokerAPI).handleFetch),
-		reply(b, (*brokerAPI).listOffsets),
-		large(b, (*brokerAPI).metadata),
-		reply(b, (*brokerAPI).offsetCommit),
-		large(b, (*brokerAPI).offsetFetch),
-		reply(b, (*brokerAPI).findCoordinator),
-		reply(b, (*brokerAPI).joinGroup),
-		reply(b, (*brokerAPI).heartbeat),
-		reply(b, (*brokerAPI).leaveGroup),
-		reply(b, (*brokerAPI).syncGroup),
-		large(b, (*brokerAPI).describeGroups),
-		large(b, (*brokerAPI).listGroups),
-		reply(b, (*brokerAPI).consumerGroupHeartbeat),
-		large(b, (*brokerAPI).consumerGroupDescribe),
-		reply(b, (*brokerAPI).deleteGroups),
-		reply(b, (*brokerAPI).offsetDelete),
-		reply(b, (*brokerAPI).deleteRecords),
-		reply(b, (*brokerAPI).initProducerID),
-		reply(b, (*brokerAPI).offsetForLeaderEpoch),
-		reply(b, (*brokerAPI).addPartitionsToTxn),
-		reply(b, (*brokerAPI).addOffsetsToTxn),
-		reply(b, (*brokerAPI).endTxn),
-		reply(b, (*brokerAPI).writeTxnMarkers),
-		reply(b, (*brokerAPI).txnOffsetCommit),
-		large(b, (*brokerAPI).describeTransactions),
-		large(b, (*brokerAPI).listTransactions),
-		large(b, (*brokerAPI).describeProducers),
-		large(b, (*brokerAPI).describeConfigs),
-		large(b, (*brokerAPI).describeCluster),
-		large(b, (*brokerAPI).describeLogDirs),
-		reply(b, (*brokerAPI).alterReplicaLogDirs),
-		large(b, (*brokerAPI).describeClientQuotas),
-		large(b, (*brokerAPI).listConfigResources),
-		large(b, (*brokerAPI).describeTopicPartitions),
-		large(b, (*brokerAPI).describeScram),
-		large(b, (*brokerAPI).describeTokens),
-		describing(b.on(int16(kmsg.DescribeACLs), (*brokerAPI).describeACLs)),
-	}
-	handlers = append(handlers,
-		b.on(int16(kmsg.AlterConfigs), (*brokerAPI).alterConfigs),
-		b.on(int16(kmsg.IncrementalAlterConfigs), (*brokerAPI).incrementalAlterConfigs))
-	for _, key := range forwardedKeys {
-		handlers = append(handlers, b.on(key, (*brokerAPI).forward))
-	}
-	return handlers
-}
-
 // brokerAPI holds the handlers of client listeners.
 type brokerAPI struct {
 	Node
@@ -171,20 +100,18 @@ func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 // internalTopics are those that clients may read but not write.
 var internalTopics = map[string]bool{kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true}
 
-const ()
-
-// mayTopic asks whether the request's principal may do op on a topic.
-func (r *Request) mayTopic(op security.Operation, topic string) bool {
+// authorizeTopic asks whether the request's principal may do op on a topic.
+func authorizeTopic(r *Request, op security.Operation, topic string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Topic, Name: topic})
 }
 
-// mayGroup asks the same of a group.
-func (r *Request) mayGroup(op security.Operation, group string) bool {
+// authorizeGroup asks the same of a group.
+func authorizeGroup(r *Request, op security.Operation, group string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Group, Name: group})
 }
 
-// mayCluster asks the same of the cluster.
-func (r *Request) mayCluster(op security.Operation) bool {
+// authorizeCluster asks the same of the cluster.
+func authorizeCluster(r *Request, op security.Operation) bool {
 	return r.Authorize(op, security.TheCluster)
 }
 
@@ -222,16 +149,6 @@ func rackOf(b *metadata.BrokerRegistration) *string { return b.Rack }
 
 // hostText is an address in the form in which Java prints it: /10.0.0.1.
 func hostText(addr net.IP) string { return "/" + addr.String() }
-
-// legalTopicName is the rule for names of topics.
-func legalTopicName(name string) bool {
-	if name == "" || name == "." || name == ".." || len(name) > 249 {
-		return false
-	}
-	return strings.IndexFunc(name, func(c rune) bool {
-		return (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '.' && c != '_' && c != '-'
-	}) < 0
-}
 
 func textOrNil(text string) *string {
 	if text == "" {

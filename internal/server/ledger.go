@@ -25,7 +25,7 @@ const ledgerPage = 1000
 
 // readLedger answers the field wire.TagLedger. The rings hold what the ledger's topic holds, so they take the same right.
 func (a *brokerAPI) readLedger(r *Request, asked []byte) ([]byte, error) {
-	if !r.mayTopic(security.Read, ledger.Topic) {
+	if !authorizeTopic(r, security.Read, ledger.Topic) {
 		return nil, kerr.TopicAuthorizationFailed
 	}
 	var after ledger.ID
@@ -47,7 +47,7 @@ func (a *brokerAPI) createLedgerTopic() {
 	}
 }
 
-func (r *Request) actor() string { return ledger.Client(r.ClientID, r.ClientAddr.String()) }
+func eventActor(r *Request) string { return ledger.Client(r.ClientID, r.ClientAddr.String()) }
 
 // tellOutOfRange tells that a consumer's fetch failed, if that was for its offset: a reset is what follows.
 func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
@@ -62,33 +62,33 @@ func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
 		reason, cause = ledger.BeyondLogEnd, "is beyond the log end"
 	}
 	ledger.Record(a.Logger, ledger.Entry{
-		Topic: out.Topic, Partition: &out.Partition, Reason: reason, Actor: r.actor(),
+		Topic: out.Topic, Partition: &out.Partition, Reason: reason, Actor: eventActor(r),
 		Cause: fmt.Sprintf("offset %d %s", out.Requested, cause),
 		Info:  ledger.OutOfRangeInfo{Offset: out.Requested, LogStart: out.LogStart, LogEnd: out.LogEnd},
 	})
 }
 
-// tellDone records an event with the request as its cause and the client as its actor.
-func (r *Request) tellDone(entry ledger.Entry) {
+// recordEvent records an event with the request as its cause and the client as its actor.
+func recordEvent(r *Request, entry ledger.Entry) {
 	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
-	entry.Actor = r.actor()
-	ledger.Record(r.conn.srv.log, entry)
+	entry.Actor = eventActor(r)
+	ledger.Record(r.Logger(), entry)
 }
 
-// tellForwarded is tellChanges for the frame that the controller answered with.
-func (r *Request) tellForwarded(before *metadata.Image, answer []byte) {
+// recordForwardedChanges is tellChanges for the frame that the controller answered with.
+func recordForwardedChanges(r *Request, before *metadata.Image, answer []byte) {
 	resp := r.Msg.ResponseKind()
 	if _, body, err := wire.DecodeResponseHeader(answer, r.Key, r.Msg.IsFlexible()); err == nil && resp.ReadFrom(body) == nil {
-		r.tellChanges(before, resp)
+		recordChanges(r, before, resp)
 	}
 }
 
-// tellChanges tells what an administrator's request has changed, by its answer. That is the task of the node that the
-// client spoke to: the metadata log does not say who asked.
-func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
+// recordChanges tells what an administrator's request has changed, by its answer. That is the task of the node that the
+// txnClient spoke to: the metadata log does not say who asked.
+func recordChanges(r *Request, before *metadata.Image, resp kmsg.Response) {
 	done := func(code int16, reason ledger.Reason, topic string, partition *int32, info ledger.AdminInfo) {
 		if code == 0 {
-			r.tellDone(ledger.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
+			recordEvent(r, ledger.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
 		}
 	}
 	switch resp := resp.(type) {
@@ -143,13 +143,13 @@ func (r *Request) tellChanges(before *metadata.Image, resp kmsg.Response) {
 			}
 		}
 	case *kmsg.IncrementalAlterConfigsResponse:
-		r.tellAltered(before, resp)
+		recordIncrementalAlter(r, before, resp)
 	case *kmsg.AlterConfigsResponse:
-		r.tellReplaced(before, resp)
+		recordAlterConfigs(r, before, resp)
 	}
 }
 
-func (r *Request) tellAltered(before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
+func recordIncrementalAlter(r *Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
 	for _, answer := range resp.Resources {
 		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
@@ -158,13 +158,13 @@ func (r *Request) tellAltered(before *metadata.Image, resp *kmsg.IncrementalAlte
 		if of := (configResource{asked.ResourceType, asked.ResourceName}); accepted[of] {
 			old := of.storedIn(before)
 			for _, c := range asked.Configs {
-				r.tellSetting(of, old, configOp{c.Name, c.Op, c.Value})
+				recordConfigChange(r, of, old, configOp{c.Name, c.Op, c.Value})
 			}
 		}
 	}
 }
 
-func (r *Request) tellReplaced(before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
+func recordAlterConfigs(r *Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
 	for _, answer := range resp.Resources {
 		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
@@ -173,11 +173,11 @@ func (r *Request) tellReplaced(before *metadata.Image, resp *kmsg.AlterConfigsRe
 		if of := (configResource{asked.ResourceType, asked.ResourceName}); accepted[of] {
 			old := of.storedIn(before)
 			for _, c := range asked.Configs {
-				r.tellSetting(of, old, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+				recordConfigChange(r, of, old, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
 				delete(old, c.Name)
 			}
 			for _, name := range slices.Sorted(maps.Keys(old)) { // what AlterConfigs does not name, it removes
-				r.tellSetting(of, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
+				recordConfigChange(r, of, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
 			}
 		}
 	}
@@ -187,8 +187,8 @@ func (c configResource) storedIn(image *metadata.Image) map[string]string {
 	return image.Config(metadata.ConfigResource{Type: int8(c.kind), Name: c.name})
 }
 
-// tellSetting tells the change of one setting. Values that DescribeConfigs would hide are left out.
-func (r *Request) tellSetting(of configResource, old map[string]string, change configOp) {
+// recordConfigChange tells the change of one setting. Values that DescribeConfigs would hide are left out.
+func recordConfigChange(r *Request, of configResource, old map[string]string, change configOp) {
 	entry := ledger.Entry{Reason: ledger.SettingChanged}
 	info := ledger.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}
 	if value, ok := old[change.name]; ok {
@@ -208,5 +208,5 @@ func (r *Request) tellSetting(of configResource, old map[string]string, change c
 		info.Resource = strings.TrimSpace(strings.ToLower(of.kind.String()) + " " + of.name)
 	}
 	entry.Info = info
-	r.tellDone(entry)
+	recordEvent(r, entry)
 }

@@ -19,7 +19,7 @@ import (
 // says so in a tagged field of Stele's own, from v2 on, which other clients skip.
 func (a *brokerAPI) describeLogDirs(r *Request, req *kmsg.DescribeLogDirsRequest) *kmsg.DescribeLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeLogDirsResponse)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}
@@ -57,7 +57,7 @@ func (a *brokerAPI) describeLogDirs(r *Request, req *kmsg.DescribeLogDirsRequest
 // and DescribeLogDirs shows how far they are.
 func (a *brokerAPI) alterReplicaLogDirs(r *Request, req *kmsg.AlterReplicaLogDirsRequest) *kmsg.AlterReplicaLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.AlterReplicaLogDirsResponse)
-	allowed := r.mayCluster(security.Alter)
+	allowed := authorizeCluster(r, security.Alter)
 	at := map[string]int{}
 	for _, dir := range req.Dirs {
 		path := dir.Dir

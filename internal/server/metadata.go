@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -20,8 +21,8 @@ var (
 	clusterOperations = []security.Operation{security.Create, security.Alter, security.Describe, security.ClusterAction, security.DescribeConfigs, security.AlterConfigs, security.IdempotentWrite}
 )
 
-// operations is the bit field of what the principal may do on a resource.
-func (r *Request) operations(on security.Resource, all []security.Operation) int32 {
+// authorizedOperations is the bit field of what the principal may do on a resource.
+func authorizedOperations(r *Request, on security.Resource, all []security.Operation) int32 {
 	var bits int32
 	for _, op := range all {
 		if r.Authorize(op, on) {
@@ -52,14 +53,14 @@ func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.Metada
 	resp.Brokers, resp.ControllerID = metadataBrokers(image, r.Listener)
 	if req.Version >= 8 && req.Version <= 10 && req.IncludeClusterAuthorizedOperations {
 		resp.AuthorizedOperations = 0
-		if r.mayCluster(security.Describe) {
-			resp.AuthorizedOperations = r.operations(security.TheCluster, clusterOperations)
+		if authorizeCluster(r, security.Describe) {
+			resp.AuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 		}
 	}
 	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
 	if all {
 		for name, topic := range image.Topics().All() {
-			if r.mayTopic(security.Describe, name) {
+			if authorizeTopic(r, security.Describe, name) {
 				resp.Topics = append(resp.Topics, describeTopic(r, image, topic, req))
 				if !r.reserve(&resp.Topics[len(resp.Topics)-1]) {
 					break
@@ -118,25 +119,25 @@ func (a *brokerAPI) metadataTopic(r *Request, image *metadata.Image, req *kmsg.M
 		switch topic, found = image.TopicByID(wanted.TopicID); {
 		case !found:
 			return failedTopic(unnamed, kerr.UnknownTopicID)
-		case !r.mayTopic(security.Describe, topic.Name):
+		case !authorizeTopic(r, security.Describe, topic.Name):
 			return failedTopic(unnamed, kerr.TopicAuthorizationFailed) // an id is no secret, a name is
 		}
 		return describeTopic(r, image, topic, req)
 	}
 	name := *wanted.Topic
 	switch topic, found = image.Topic(name); {
-	case !r.mayTopic(security.Describe, name):
+	case !authorizeTopic(r, security.Describe, name):
 		return failedTopic(wanted, kerr.TopicAuthorizationFailed)
 	case found:
 		return describeTopic(r, image, topic, req)
 	}
 	failed := failedTopic(wanted, kerr.UnknownTopicOrPartition)
 	failed.IsInternal = internalTopics[*wanted.Topic]
-	if !legalTopicName(name) {
+	if kafka.ValidTopicName(name) != "" {
 		failed.ErrorCode = kerr.InvalidTopicException.Code
 	}
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		failed.AuthorizedOperations = r.operations(security.Resource{Type: security.Topic, Name: name}, topicOperations)
+		failed.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name}, topicOperations)
 	}
 	return failed
 }
@@ -144,7 +145,7 @@ func (a *brokerAPI) metadataTopic(r *Request, image *metadata.Image, req *kmsg.M
 // mayAutoCreate says what speaks against the creation of a missing topic.
 func (a *brokerAPI) mayAutoCreate(r *Request, name string) error {
 	switch {
-	case !internalTopics[name] && !r.mayCluster(security.Create) && !r.mayTopic(security.Create, name):
+	case !internalTopics[name] && !authorizeCluster(r, security.Create) && !authorizeTopic(r, security.Create, name):
 		return kerr.TopicAuthorizationFailed
 	}
 	return nil
@@ -198,7 +199,7 @@ func describeTopic(r *Request, image *metadata.Image, topic *metadata.Topic, req
 	out.Topic, out.TopicID, out.IsInternal = &topic.Name, topic.ID, internalTopics[topic.Name]
 	out.AuthorizedOperations = operationsUnknown
 	if req.Version >= 8 && req.IncludeTopicAuthorizedOperations {
-		out.AuthorizedOperations = r.operations(security.Resource{Type: security.Topic, Name: topic.Name}, topicOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: topic.Name}, topicOperations)
 	}
 	out.Partitions = make([]kmsg.MetadataResponseTopicPartition, 0, topic.NumPartitions())
 	for _, p := range topic.Partitions().All() {

@@ -79,16 +79,13 @@ func (s *Server) Stats() Stats {
 var catalog telemetry.Catalog
 
 var (
-	metricConnections  = catalog.Gauge("stele_connections", "Open connections.", "kafka.server:type=socket-server-metrics connection-count")
-	metricMemory       = catalog.Gauge("stele_request_memory_bytes", "Memory taken from the request budget (queued.max.request.bytes).", "")
-	metricPanics       = catalog.Counter("stele_handler_panics_total", "Handlers that panicked; each cost one connection.", "")
-	metricAccepted     = catalog.Counter("stele_connections_accepted_total", "Connections accepted, by listener.", "kafka.server:type=socket-server-metrics connection-creation-total")
-	metricRefused      = catalog.Counter("stele_connections_refused_total", "Connections closed at once, by the limit they met.", "")
-	metricRequests     = catalog.Histogram("stele_request_seconds", "Time from a request's last byte in to its answer's last byte out, waiting for records or replication included, by API.", "kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
-	metricSoftware     = catalog.Counter("stele_client_software_total", "Connections by what their clients say they are (KIP-511); unknown for those that do not.", "kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
-	metricSessions     = catalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
-	metricSessionSlots = catalog.Gauge("stele_fetch_session_partitions", "Partitions in them.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
-	metricEvicted      = catalog.Counter("stele_fetch_sessions_evicted_total", "Fetch sessions that had to make room for others.", "kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
+	metricConnections = catalog.Gauge("stele_connections", "Open connections.", "kafka.server:type=socket-server-metrics connection-count")
+	metricMemory      = catalog.Gauge("stele_request_memory_bytes", "Memory taken from the request budget (queued.max.request.bytes).", "")
+	metricPanics      = catalog.Counter("stele_handler_panics_total", "Handlers that panicked; each cost one connection.", "")
+	metricAccepted    = catalog.Counter("stele_connections_accepted_total", "Connections accepted, by listener.", "kafka.server:type=socket-server-metrics connection-creation-total")
+	metricRefused     = catalog.Counter("stele_connections_refused_total", "Connections closed at once, by the limit they met.", "")
+	metricRequests    = catalog.Histogram("stele_request_seconds", "Time from a request's last byte in to its answer's last byte out, waiting for records or replication included, by API.", "kafka.network:type=RequestMetrics,name=TotalTimeMs (and RequestsPerSec)")
+	metricSoftware    = catalog.Counter("stele_client_software_total", "Connections by what their clients say they are (KIP-511); unknown for those that do not.", "kafka.server:type=socket-server-metrics connections by clientSoftwareName, clientSoftwareVersion")
 )
 
 // Metrics are all metrics that Collect may emit.
@@ -115,25 +112,4 @@ func (s *Server) Collect(sink telemetry.Sink) {
 			sink.Durations(metricRequests, d, "api", api.Name)
 		}
 	}
-}
-
-// Collect gives the numbers of what clients keep here, once the API is open.
-func (b *BrokerAPI) Collect(sink telemetry.Sink) {
-	select {
-	case <-b.opened:
-	default:
-		return
-	}
-	var sessions, partitions, evicted int
-	for _, c := range []*fetchSessions{b.node.sessions, b.node.brokerSessions} {
-		c.mu.Lock()
-		sessions, evicted = sessions+len(c.sessions), evicted+c.evicted
-		for _, s := range c.sessions {
-			partitions += s.size
-		}
-		c.mu.Unlock()
-	}
-	sink.Value(metricSessions, float64(sessions))
-	sink.Value(metricSessionSlots, float64(partitions))
-	sink.Value(metricEvicted, float64(evicted))
 }

@@ -20,7 +20,7 @@ func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = r.mayTopic(security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {
@@ -61,12 +61,12 @@ func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.
 // offsetForLeaderEpoch says where an epoch ends in the leader's log (KIP-101,
 // KIP-320). Whoever may act for the cluster, or describe the topic, may ask.
 func (a *brokerAPI) offsetForLeaderEpoch(r *Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
-	clusterAllowed := r.mayCluster(security.ClusterAction)
+	clusterAllowed := authorizeCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
 	var queries []replica.EpochQuery
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = clusterAllowed || r.mayTopic(security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = clusterAllowed || authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {
@@ -105,7 +105,7 @@ func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *k
 	image := a.image()
 	refused := func(topic string, partition int32) error {
 		switch _, known := image.Partition(topic, partition); {
-		case !r.mayTopic(security.Delete, topic):
+		case !authorizeTopic(r, security.Delete, topic):
 			return kerr.TopicAuthorizationFailed
 		case !known:
 			return kerr.UnknownTopicOrPartition
@@ -144,6 +144,6 @@ func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *k
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
-	r.tellChanges(image, resp)
+	recordChanges(r, image, resp)
 	return resp
 }

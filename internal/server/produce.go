@@ -50,7 +50,7 @@ func (a *brokerAPI) handleProduce(r *Request) Response {
 			}
 			appends.Partitions = nil
 		}
-		defer r.handling.shrink(cost - int64(r.Size))
+		defer r.ShrinkHold(cost - int64(r.Size))
 	}
 	delayed := a.Replicas.Produce(appends)
 	for i := range req.Topics {
@@ -65,9 +65,9 @@ func (a *brokerAPI) handleProduce(r *Request) Response {
 		resp.ThrottleMillis = int32(throttle / time.Millisecond)
 		switch {
 		case req.Acks != 0 && produceFailed(resp):
-			return Response{msg: resp, size: sizeOf(resp)}.Muting(throttle)
+			return ReplySized(resp, sizeOf(resp)).Muting(throttle)
 		case req.Acks != 0:
-			return Response{msg: resp, size: responseSize}.Muting(throttle)
+			return ReplySized(resp, responseSize).Muting(throttle)
 		case produceFailed(resp):
 			return CloseConnection(errUnacknowledged)
 		}
@@ -114,7 +114,7 @@ func (a *brokerAPI) admitProduce(r *Request, req *kmsg.ProduceRequest) ([]produc
 		switch {
 		case refusedID:
 			topicErr = kerr.TransactionalIDAuthorizationFailed
-		case topicErr == nil && !r.mayTopic(security.Write, name):
+		case topicErr == nil && !authorizeTopic(r, security.Write, name):
 			topicErr = kerr.TopicAuthorizationFailed
 		}
 		for k := range topic.Partitions {
@@ -284,7 +284,7 @@ func (a *brokerAPI) initProducerID(r *Request, req *kmsg.InitProducerIDRequest) 
 	if req.TransactionalID != nil {
 		return a.initTransactional(r, req)
 	}
-	if !r.mayCluster(security.IdempotentWrite) && !a.mayWriteSomeTopic(r) {
+	if !authorizeCluster(r, security.IdempotentWrite) && !a.mayWriteSomeTopic(r) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}
@@ -307,7 +307,7 @@ func (a *brokerAPI) initProducerID(r *Request, req *kmsg.InitProducerIDRequest) 
 // (KIP-679).
 func (a *brokerAPI) mayWriteSomeTopic(r *Request) bool {
 	for name := range a.image().Topics().All() {
-		if r.mayTopic(security.Write, name) {
+		if authorizeTopic(r, security.Write, name) {
 			return true
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -16,9 +17,9 @@ func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersReq
 		asked := &req.Topics[i]
 		var topicErr error
 		switch _, known := image.Topic(asked.Topic); {
-		case !legalTopicName(asked.Topic):
+		case kafka.ValidTopicName(asked.Topic) != "":
 			topicErr = kerr.InvalidTopicException
-		case !r.mayTopic(security.Read, asked.Topic):
+		case !authorizeTopic(r, security.Read, asked.Topic):
 			topicErr = kerr.TopicAuthorizationFailed
 		case !known:
 			topicErr = kerr.UnknownTopicOrPartition

@@ -12,9 +12,9 @@ import (
 // QuorumPeer is the API by which controllers speak with each other. It is served before the controller's others are: a
 // quorum that is being formed has no controller yet.
 func QuorumPeer(serve func(context.Context, *wire.QuorumPeerRequest) *wire.QuorumPeerResponse) Handler {
-	return Handler{Key: wire.KeyQuorumPeer, Scopes: wire.ScopeController, Handle: func(r *Request) Response {
+	return Handler{Key: wire.KeyQuorumPeer, Scopes: wire.ScopeController, ControlPlane: true, Handle: func(r *Request) Response {
 		req := r.Msg.(*wire.QuorumPeerRequest)
-		if !r.mayCluster(security.ClusterAction) {
+		if !authorizeCluster(r, security.ClusterAction) {
 			resp := req.ResponseKind().(*wire.QuorumPeerResponse)
 			resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 			return Reply(resp)

@@ -20,7 +20,7 @@ func (a *brokerAPI) describeClientQuotas(r *Request, req *kmsg.DescribeClientQuo
 		resp.ErrorCode, resp.ErrorMessage, resp.Entries = code, &message, nil
 		return resp
 	}
-	if !r.mayCluster(security.DescribeConfigs) {
+	if !authorizeCluster(r, security.DescribeConfigs) {
 		return fail(kerr.ClusterAuthorizationFailed.Code, kerr.ClusterAuthorizationFailed.Description)
 	}
 	found, wrong := controller.DescribeClientQuotas(a.image(), req)
@@ -52,7 +52,7 @@ const hostLookup = 5 * time.Second
 // controller asks nobody.
 func (a *ControllerAPI) alterClientQuotas(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterClientQuotasRequest)
-	if !r.mayCluster(security.AlterConfigs) {
+	if !authorizeCluster(r, security.AlterConfigs) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	resp := req.ResponseKind().(*kmsg.AlterClientQuotasResponse)

@@ -3,8 +3,6 @@ package server
 import (
 	"context"
 	"runtime"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // maxBuilders limits the responses of one describe or list API that are built at the same time.
@@ -46,11 +44,6 @@ func describing(h Handler) Handler {
 		}
 	}
 	return h
-}
-
-// large is reply for an API that needs describing.
-func large[Req kmsg.Request, Resp kmsg.Response](b *BrokerAPI, handle func(*brokerAPI, *Request, Req) Resp) Handler {
-	return describing(reply(b, handle))
 }
 
 // leaveBuilders lets another request of the API build its response. A handler calls it before a long wait.

@@ -22,7 +22,7 @@ func (a *ControllerAPI) describeScram(r *Request) (kmsg.Response, error) {
 
 func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 		return resp
 	}
@@ -46,7 +46,7 @@ func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, i
 // alterScram sets and deletes credentials. Each user is answered once.
 func (a *ControllerAPI) alterScram(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.AlterScramReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {

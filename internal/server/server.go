@@ -1,5 +1,3 @@
-// Package server is what clients see of a node: listeners, connections, and one file for each family of
-// APIs. It alone turns typed errors into protocol codes.
 package server
 
 import (
@@ -36,6 +34,8 @@ type Options struct {
 	IsBroker func(wire.BrokerIdentity) bool
 	// MaxResponse limits the memory of one describe or list response, in bytes. It is at least RequestMemory.
 	MaxResponse int64
+	// CollectGarbage allows forced garbage collections between large requests. Set it only if the node owns the process.
+	CollectGarbage bool
 	// BudgetSize, in bytes, scales the budgets without changing the largest request; default RequestMemory.
 	BudgetSize int64
 
@@ -154,6 +154,9 @@ func (s *Server) handlersFor(scope wire.Scope) handlers {
 		}
 		if _, twice := hs[h.Key]; twice {
 			panic(fmt.Sprintf("server: two handlers for API key %d", h.Key))
+		}
+		if h.LargeResponse {
+			h = describing(h)
 		}
 		hs[h.Key] = h
 	}

@@ -15,7 +15,7 @@ import (
 // who asks, and nowhere else: over a plain one anybody could.
 
 // allowsTokens says whether tokens may be asked for over the connection of a request.
-func (r *Request) allowsTokens() bool { return r.conn.ln.protected }
+func allowsTokens(r *Request) bool { return r.Protected() }
 
 // tokenOwner is who a token is asked for: the client itself if nobody is named.
 func tokenOwner(r *Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
@@ -40,7 +40,7 @@ func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
 		return resp, nil
 	}
 	switch {
-	case !r.allowsTokens():
+	case !allowsTokens(r):
 		return refuse(kerr.DelegationTokenRequestNotAllowed)
 	case owner != r.Principal && !r.Authorize(security.CreateTokens, security.Resource{Type: security.User, Name: owner.String()}):
 		return refuse(kerr.DelegationTokenAuthorizationFailed)
@@ -61,7 +61,7 @@ func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
 
 func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RenewDelegationTokenRequest)
-	if !r.allowsTokens() {
+	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -77,7 +77,7 @@ func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
 
 func (a *ControllerAPI) expireToken(r *Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ExpireDelegationTokenRequest)
-	if !r.allowsTokens() {
+	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -104,7 +104,7 @@ func (a *ControllerAPI) describeTokens(r *Request) (kmsg.Response, error) {
 func describedTokens(r *Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeDelegationTokenResponse)
 	switch {
-	case !r.allowsTokens():
+	case !allowsTokens(r):
 		resp.ErrorCode = kerr.DelegationTokenRequestNotAllowed.Code
 		return resp
 	case secret == "":

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -33,7 +34,7 @@ func (a *brokerAPI) describeTopicPartitions(r *Request, req *kmsg.DescribeTopicP
 	}
 	var hidden []string
 	for _, name := range names {
-		if !r.mayTopic(security.Describe, name) {
+		if !authorizeTopic(r, security.Describe, name) {
 			if !all {
 				hidden = append(hidden, name)
 			}
@@ -48,7 +49,7 @@ func (a *brokerAPI) describeTopicPartitions(r *Request, req *kmsg.DescribeTopicP
 			from = start
 		}
 		topic, next := page.add(name, from)
-		topic.AuthorizedOperations = r.operations(security.Resource{Type: security.Topic, Name: name}, topicOperations)
+		topic.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Topic, Name: name}, topicOperations)
 		resp.Topics = append(resp.Topics, topic)
 		if next >= 0 {
 			resp.NextCursor = cursorAt(name, next)
@@ -88,7 +89,7 @@ func (p *topicPage) add(name string, from int32) (kmsg.DescribeTopicPartitionsRe
 	topic, ok := p.image.Topic(name)
 	if !ok {
 		err := kerr.UnknownTopicOrPartition
-		if !legalTopicName(name) {
+		if kafka.ValidTopicName(name) != "" {
 			err = kerr.InvalidTopicException
 		}
 		return undescribed(name, err), -1

@@ -29,13 +29,13 @@ const (
 	endTxnV2               = 5
 )
 
-// mayTransact asks whether the request's principal may do op on a transactional id.
-func (r *Request) mayTransact(op security.Operation, id string) bool {
+// authorizeTransactionalID asks whether the request's principal may do op on a transactional id.
+func authorizeTransactionalID(r *Request, op security.Operation, id string) bool {
 	return r.Authorize(op, security.Resource{Type: security.TransactionalID, Name: id})
 }
 
-// client identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
-func (r *Request) client() txn.Client {
+// txnClient identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
+func txnClient(r *Request) txn.Client {
 	return txn.Client{ID: fmt.Sprintf("%.255s", r.ClientID), Host: hostText(r.ClientAddr)}
 }
 
@@ -66,14 +66,14 @@ func transactionErrorBefore(version int16, code int16) int16 {
 func (a *brokerAPI) initTransactional(r *Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
-	if !r.mayTransact(security.Write, *req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, *req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
-		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Client: r.client(),
+		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
@@ -100,7 +100,7 @@ func unanswered(err error) error {
 func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
-		if !r.mayCluster(security.ClusterAction) {
+		if !authorizeCluster(r, security.ClusterAction) {
 			resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 			return resp
 		}
@@ -132,7 +132,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnR
 		answered.Wait()
 		return resp
 	}
-	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: r.client()}
+	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: txnClient(r)}
 	resp.Topics = a.addToTransaction(r, req.Version, add, req.Topics)
 	return resp
 }
@@ -154,7 +154,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 		}
 	}
 	all := func(code int16) { each(func(string, int32) int16 { return code }) }
-	if client && !r.mayTransact(security.Write, add.ID) {
+	if client && !authorizeTransactionalID(r, security.Write, add.ID) {
 		all(kerr.TransactionalIDAuthorizationFailed.Code)
 		return out
 	}
@@ -191,7 +191,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 }
 
 func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
-	if client && (internalTopics[topic] || !r.mayTopic(security.Write, topic)) {
+	if client && (internalTopics[topic] || !authorizeTopic(r, security.Write, topic)) {
 		return kerr.TopicAuthorizationFailed
 	}
 	if _, ok := image.Partition(topic, partition); !ok {
@@ -205,11 +205,11 @@ func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic
 // v2 PRODUCER_FENCED. v3 flexible.
 func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
-	if !r.mayTransact(security.Write, req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
-	if !r.mayGroup(security.Read, req.Group) {
+	if !authorizeGroup(r, security.Read, req.Group) {
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		return resp
 	}
@@ -221,7 +221,7 @@ func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest
 	}
 	reply, err := a.Txns.AddPartitions(r.Context(), txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
-		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: r.client(),
+		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
@@ -236,7 +236,7 @@ func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest
 func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
 	resp := req.ResponseKind().(*kmsg.EndTxnResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
-	if !r.mayTransact(security.Write, req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
@@ -247,7 +247,7 @@ func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResp
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
-		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit, Version: version, Client: r.client(),
+		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit, Version: version, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
@@ -273,9 +273,9 @@ func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest
 	image := a.image()
 	var whole error
 	switch {
-	case !r.mayTransact(security.Write, req.TransactionalID):
+	case !authorizeTransactionalID(r, security.Write, req.TransactionalID):
 		whole = kerr.TransactionalIDAuthorizationFailed
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		whole = kerr.GroupAuthorizationFailed
 	}
 	refused := make([][]error, len(req.Topics))
@@ -388,7 +388,7 @@ func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransacti
 }
 
 func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
-	if !r.mayTransact(security.Describe, id) {
+	if !authorizeTransactionalID(r, security.Describe, id) {
 		out.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return
 	}
@@ -403,7 +403,7 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 	out.State, out.TimeoutMillis, out.StartTimestamp = found.State.String(), found.TimeoutMs, found.Start
 	out.ProducerID, out.ProducerEpoch = found.ProducerID, found.ProducerEpoch
 	for _, tp := range found.Partitions {
-		if !r.mayTopic(security.Describe, tp.Topic) {
+		if !authorizeTopic(r, security.Describe, tp.Topic) {
 			continue
 		}
 		n := len(out.Topics)
@@ -462,7 +462,7 @@ func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsReque
 		return resp
 	}
 	for _, one := range listed {
-		if !r.mayTransact(security.Describe, one.ID) {
+		if !authorizeTransactionalID(r, security.Describe, one.ID) {
 			continue
 		}
 		out := kmsg.NewListTransactionsResponseTransactionState()

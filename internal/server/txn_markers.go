@@ -29,7 +29,7 @@ func (a *brokerAPI) writeTxnMarkers(r *Request, req *kmsg.WriteTxnMarkersRequest
 		write: func(markers []coordinator.Marker) [][]error { return a.Txn.AppendMarkers(r.Context(), markers) },
 		codes: map[markedPartition]int16{}, waiting: map[markedPartition]bool{},
 	}
-	allowed := r.mayCluster(security.Alter) || r.mayCluster(security.ClusterAction)
+	allowed := authorizeCluster(r, security.Alter) || authorizeCluster(r, security.ClusterAction)
 	for i := range req.Markers {
 		if allowed {
 			w.add(&req.Markers[i], a.mayMark)

@@ -1,0 +1,2 @@
+// Package server implements the Kafka API handlers.
+package server
