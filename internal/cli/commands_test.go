@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/server"
 )
 
@@ -358,7 +359,7 @@ func TestHTTP(t *testing.T) {
 		}
 	}
 	known := map[string]bool{}
-	for _, m := range slices.Concat(server.Metrics(), server.SessionMetrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics()) {
+	for _, m := range slices.Concat(network.Metrics(), server.SessionMetrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics()) {
 		known[m.Name] = true
 	}
 	_, partitions := get("/metrics/partitions?topic=t-http")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/server"
 	"github.com/stelelog/stele/internal/telemetry"
 	"github.com/stelelog/stele/internal/wire"
@@ -58,7 +59,7 @@ The number of series does not grow with partitions: what concerns single partiti
 			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", code(m.Name), m.Kind, cell(m.Help), code(m.Kafka))
 		}
 	}
-	table("Clients and requests", slices.Concat(server.Metrics(), server.SessionMetrics()))
+	table("Clients and requests", slices.Concat(network.Metrics(), server.SessionMetrics()))
 	table("Node, partitions, topics, groups and disks", nodeMetrics.Metrics())
 	table("One topic: `/metrics/partitions?topic=NAME`", partitionCatalog.Metrics())
 	return b.String()
@@ -162,7 +163,7 @@ Names, types and defaults are Apache Kafka's. A setting is looked for in this or
 // served is by key and listener the newest version that a node answers.
 func served() (map[int16]int16, map[int16]int16) {
 	onBroker, onController := map[int16]int16{}, map[int16]int16{}
-	add := func(h server.Handler) {
+	add := func(h network.Handler) {
 		api, _ := wire.Lookup(h.Key)
 		newest := api.Max
 		if h.MaxVersion > 0 {
@@ -182,7 +183,7 @@ func served() (map[int16]int16, map[int16]int16) {
 		add(h)
 	}
 	// ApiVersions is answered by the listener itself.
-	add(server.Handler{Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController})
+	add(network.Handler{Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController})
 	return onBroker, onController
 }
 

@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/network"
 )
 
 // memoryLimit returns the bytes that this process may use: the lowest of GOMEMLIMIT and, on Linux, its cgroups' limits
@@ -75,13 +75,13 @@ func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
 	}
 	b := memoryBudgets{
 		requests: c.Long("queued.max.request.bytes"),
-		response: min(2*server.DefaultRequestMemory, limit/8),
+		response: min(2*network.DefaultRequestMemory, limit/8),
 		groups:   setting("group.coordinator.max.bytes", limit/8),
 		sessions: setting("max.incremental.fetch.session.cache.bytes", limit/32),
 	}
 	if b.stage = b.requests; b.requests <= 0 {
-		b.stage = min(server.DefaultRequestMemory, limit/16)
-		b.requests = min(server.DefaultRequestMemory, limit/8)
+		b.stage = min(network.DefaultRequestMemory, limit/16)
+		b.requests = min(network.DefaultRequestMemory, limit/8)
 	}
 	b.transactions = b.groups / 4
 	return b

@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/log/diskspace"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -51,7 +52,7 @@ type node struct {
 	incarnation   kafka.UUID
 	standalone    bool           // the operator says that this controller founds its quorum alone
 	newLevel      metadata.Level // metadata.version of a cluster that this node begins alone
-	server        *server.Server
+	server        *network.Server
 	controllerAPI *server.ControllerAPI
 	mesh          *quorum.Mesh // to the other controllers; nil without that role
 	brokerAPI     *server.BrokerAPI
@@ -155,7 +156,7 @@ func (n *node) unwind() {
 
 // listen binds every listener. Requests that come before their part is there wait.
 func (n *node) listen() error {
-	opts := server.Options{
+	opts := network.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.authorizer,
 		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
 		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")),
@@ -190,7 +191,7 @@ func (n *node) listen() error {
 	opts.MaxResponse, opts.BudgetSize = n.memory().response, n.memory().stage
 	opts.MaxSockets = min(opts.MaxSockets, int(memoryLimit()/connectionMemory))
 	opts.CollectGarbage = true
-	n.server = server.New(opts)
+	n.server = network.New(opts)
 	if err := n.server.Start(); err != nil {
 		return err
 	}
@@ -207,9 +208,9 @@ func (n *node) listen() error {
 	return nil
 }
 
-func (n *node) listener(l config.Listener, scope wire.Scope) server.Listener {
+func (n *node) listener(l config.Listener, scope wire.Scope) network.Listener {
 	protocol, err := n.config.SecurityProtocol(l.Name)
-	return server.Listener{
+	return network.Listener{
 		Name: l.Name, Address: l.Address(), Scope: scope, Protected: err == nil && protocol != config.Plaintext,
 		Dedicated: l.Name == n.config.InterBrokerListener() && len(n.config.ClientListeners()) > 1,
 	}
@@ -563,8 +564,8 @@ func brokerFeatures() []broker.FeatureRange {
 }
 
 // features are what ApiVersions shows.
-func (n *node) features() server.Features {
-	var shown server.Features
+func (n *node) features() network.Features {
+	var shown network.Features
 	for _, f := range metadata.SupportedFeatures() {
 		supported := kmsg.NewApiVersionsResponseSupportedFeature()
 		supported.Name, supported.MinVersion, supported.MaxVersion = f.Name, f.Min, f.Max

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -21,13 +22,15 @@ var errUnknownElement = errors.New("an access rule or filter with an unknown ele
 // noAuthorizer is SECURITY_DISABLED in the words of those requests.
 var noAuthorizer = &controller.Error{Err: kerr.SecurityDisabled, Message: "No Authorizer is configured."}
 
-func (a *brokerAPI) describeACLs(r *Request) Response { return describedACLs(r, a.image()) }
+func (a *brokerAPI) describeACLs(r *network.Request) network.Response {
+	return describedACLs(r, a.image())
+}
 
-func (a *ControllerAPI) describeACLs(r *Request) Response {
+func (a *ControllerAPI) describeACLs(r *network.Request) network.Response {
 	return describedACLs(r, a.host.Committed())
 }
 
-func describedACLs(r *Request, image *metadata.Image) Response {
+func describedACLs(r *network.Request, image *metadata.Image) network.Response {
 	req := r.Msg.(*kmsg.DescribeACLsRequest)
 	resp := req.ResponseKind().(*kmsg.DescribeACLsResponse)
 	filter := controller.ACLFilter{
@@ -36,13 +39,13 @@ func describedACLs(r *Request, image *metadata.Image) Response {
 	}
 	switch {
 	case filter.Unknown():
-		return CloseConnection(errUnknownElement)
+		return network.CloseConnection(errUnknownElement)
 	case !authorizeCluster(r, security.Describe):
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
-		return Reply(resp)
+		return network.Reply(resp)
 	case !r.HasAuthorizer():
 		resp.ErrorCode, resp.ErrorMessage = kerr.SecurityDisabled.Code, new("No Authorizer is configured on the broker")
-		return Reply(resp)
+		return network.Reply(resp)
 	}
 	resp.ErrorMessage = new("")
 	for _, rule := range controller.DescribeACLs(image, filter) {
@@ -57,10 +60,10 @@ func describedACLs(r *Request, image *metadata.Image) Response {
 		resource := &resp.Resources[len(resp.Resources)-1]
 		resource.ACLs = append(resource.ACLs, one)
 	}
-	return Reply(resp)
+	return network.Reply(resp)
 }
 
-func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateACLsRequest)
 	for _, c := range req.Creations {
 		rule := controller.ACLFilter{ResourceType: int8(c.ResourceType), PatternType: int8(c.ResourcePatternType), Operation: int8(c.Operation), PermissionType: int8(c.PermissionType)}
@@ -88,7 +91,7 @@ func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
 }
 
 // checkAlterACLs is why the client may not, nil if it may.
-func checkAlterACLs(r *Request) error {
+func checkAlterACLs(r *network.Request) error {
 	switch {
 	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed
@@ -98,7 +101,7 @@ func checkAlterACLs(r *Request) error {
 	return nil
 }
 
-func (a *ControllerAPI) deleteACLs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteACLsRequest)
 	for _, f := range req.Filters {
 		filter := controller.ACLFilter{ResourceType: int8(f.ResourceType), PatternType: int8(f.ResourcePatternType), Operation: int8(f.Operation), PermissionType: int8(f.PermissionType)}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -54,7 +55,7 @@ func (s screened) anyRefused() bool {
 
 // incrementalAlterConfigs has the controller change settings. What only a broker can
 // judge is taken out before: its own settings, and loggers.
-func (a *brokerAPI) incrementalAlterConfigs(r *Request) Response {
+func (a *brokerAPI) incrementalAlterConfigs(r *network.Request) network.Response {
 	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
 	resources := make([]configResource, len(req.Resources))
 	ops := make([][]configOp, len(req.Resources))
@@ -77,11 +78,11 @@ func (a *brokerAPI) incrementalAlterConfigs(r *Request) Response {
 	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 	resp.ThrottleMillis = answered.ThrottleMillis
 	resp.Resources = found.answers(resources, answered.Resources)
-	return Reply(resp)
+	return network.Reply(resp)
 }
 
 // alterConfigs has the controller replace settings, as incrementalAlterConfigs does.
-func (a *brokerAPI) alterConfigs(r *Request) Response {
+func (a *brokerAPI) alterConfigs(r *network.Request) network.Response {
 	req := r.Msg.(*kmsg.AlterConfigsRequest)
 	resources := make([]configResource, len(req.Resources))
 	ops := make([][]configOp, len(req.Resources))
@@ -107,7 +108,7 @@ func (a *brokerAPI) alterConfigs(r *Request) Response {
 	}
 	resp := alterConfigsResponse(req, found.answers(resources, judged))
 	resp.ThrottleMillis = answered.ThrottleMillis
-	return Reply(resp)
+	return network.Reply(resp)
 }
 
 // left are the resources of a request that are the controller's to judge.
@@ -156,7 +157,7 @@ func refusal(err error) (int16, *string) {
 
 // forwardRest sends what is left of a request to the controller and reads its answer
 // into resp. When there is none, it returns the answer to the whole request instead.
-func (a *brokerAPI) forwardRest(r *Request, rest kmsg.Request, resp kmsg.Response) (failed Response, ok bool) {
+func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request, resp kmsg.Response) (failed network.Response, ok bool) {
 	rest.SetVersion(r.Version)
 	resp.SetVersion(r.Version)
 	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
@@ -171,11 +172,11 @@ func (a *brokerAPI) forwardRest(r *Request, rest kmsg.Request, resp kmsg.Respons
 	if err != nil {
 		return notForwarded(r, err), false
 	}
-	return Response{}, true
+	return network.Response{}, true
 }
 
 // screen judges the resources as far as a broker can without the controller.
-func (a *brokerAPI) screen(r *Request, resources []configResource, ops [][]configOp, validateOnly bool) screened {
+func (a *brokerAPI) screen(r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool) screened {
 	named := map[configResource]int{}
 	for _, resource := range resources {
 		named[resource]++
@@ -191,7 +192,7 @@ func (a *brokerAPI) screen(r *Request, resources []configResource, ops [][]confi
 	return found
 }
 
-func (a *brokerAPI) screenOne(r *Request, resource configResource, ops []configOp, validateOnly bool) error {
+func (a *brokerAPI) screenOne(r *network.Request, resource configResource, ops []configOp, validateOnly bool) error {
 	if err := checkOps(ops); err != nil {
 		return err
 	}

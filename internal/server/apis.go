@@ -4,6 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -12,15 +13,15 @@ import (
 type api struct {
 	key kmsg.Key
 	// broker serves broker listeners. For a forwardable API, nil forwards the request unchanged.
-	broker func(*brokerAPI, *Request) Response
+	broker func(*brokerAPI, *network.Request) network.Response
 	// At most one of controller and controllerRaw is set. A forwardable API needs controller.
 	controller    controllerHandler
-	controllerRaw func(*ControllerAPI, *Request) Response
+	controllerRaw func(*ControllerAPI, *network.Request) network.Response
 	flags         apiFlags
 }
 
 // controllerHandler returns the response to a request, or an error that applies to the whole request.
-type controllerHandler func(a *ControllerAPI, r *Request) (kmsg.Response, error)
+type controllerHandler func(a *ControllerAPI, r *network.Request) (kmsg.Response, error)
 
 type apiFlags uint8
 
@@ -77,8 +78,8 @@ func apiTable() []api {
 		{
 			key:    kmsg.DescribeCluster,
 			broker: typed((*brokerAPI).describeCluster),
-			controllerRaw: func(a *ControllerAPI, r *Request) Response {
-				return Reply(a.describeCluster(r))
+			controllerRaw: func(a *ControllerAPI, r *network.Request) network.Response {
+				return network.Reply(a.describeCluster(r))
 			},
 			flags: largeResponse,
 		},
@@ -173,25 +174,25 @@ func apiTable() []api {
 
 // typed adapts a handler that maps a request message to a response message.
 func typed[API any, Req kmsg.Request, Resp kmsg.Response](
-	handle func(API, *Request, Req) Resp,
-) func(API, *Request) Response {
-	return func(a API, r *Request) Response { return Reply(handle(a, r, r.Msg.(Req))) }
+	handle func(API, *network.Request, Req) Resp,
+) func(API, *network.Request) network.Response {
+	return func(a API, r *network.Request) network.Response { return network.Reply(handle(a, r, r.Msg.(Req))) }
 }
 
 // handler returns the network handler of a row. Requests wait until opened is closed.
-func (row api) handler(scope wire.Scope, opened <-chan struct{}, handle func(*Request) Response) Handler {
-	return Handler{
+func (row api) handler(scope wire.Scope, opened <-chan struct{}, handle func(*network.Request) network.Response) network.Handler {
+	return network.Handler{
 		Key: int16(row.key), Scopes: scope,
 		LargeResponse: row.flags&largeResponse != 0,
 		ControlPlane:  row.flags&controlPlane != 0,
-		Handle: func(r *Request) Response {
+		Handle: func(r *network.Request) network.Response {
 			select {
 			case <-opened:
 			case <-r.Context().Done():
-				return CloseConnection(r.Context().Err())
+				return network.CloseConnection(r.Context().Err())
 			}
 			if row.flags&clusterAction != 0 && !authorizeCluster(r, security.ClusterAction) {
-				return Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
+				return network.Reply(failedResponse(r.Msg, kerr.ClusterAuthorizationFailed))
 			}
 			return handle(r)
 		},
@@ -199,14 +200,14 @@ func (row api) handler(scope wire.Scope, opened <-chan struct{}, handle func(*Re
 }
 
 // Handlers returns the handlers for broker listeners.
-func (b *BrokerAPI) Handlers() []Handler {
-	var handlers []Handler
+func (b *BrokerAPI) Handlers() []network.Handler {
+	var handlers []network.Handler
 	for _, row := range apiTable() {
 		if row.broker == nil && row.flags&forwardable != 0 {
 			row.broker = (*brokerAPI).forward
 		}
 		if row.broker != nil {
-			handle := func(r *Request) Response { return row.broker(b.node, r) }
+			handle := func(r *network.Request) network.Response { return row.broker(b.node, r) }
 			handlers = append(handlers, row.handler(wire.ScopeBroker, b.opened, handle))
 		}
 	}
@@ -214,15 +215,15 @@ func (b *BrokerAPI) Handlers() []Handler {
 }
 
 // Handlers returns the handlers for controller listeners.
-func (a *ControllerAPI) Handlers() []Handler {
-	var handlers []Handler
+func (a *ControllerAPI) Handlers() []network.Handler {
+	var handlers []network.Handler
 	for _, row := range apiTable() {
-		var handle func(*Request) Response
+		var handle func(*network.Request) network.Response
 		switch {
 		case row.controller != nil:
-			handle = func(r *Request) Response { return a.answer(r, row.controller) }
+			handle = func(r *network.Request) network.Response { return a.answer(r, row.controller) }
 		case row.controllerRaw != nil:
-			handle = func(r *Request) Response { return row.controllerRaw(a, r) }
+			handle = func(r *network.Request) network.Response { return row.controllerRaw(a, r) }
 		default:
 			continue
 		}

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -17,7 +18,7 @@ const (
 )
 
 // describeCluster lists brokers. v1 endpoint type. v2 fenced brokers. Ours: the cause ledger, see wire.TagLedger.
-func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
+func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
 	resp.EndpointType = brokerEndpoints

@@ -8,12 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // listConfigResources lists the names of resources that have settings: groups and subscriptions to clients'
 // metrics that were given some, and all brokers and topics. v0 knows subscriptions alone; v1 asks by type.
-func (a *brokerAPI) listConfigResources(r *Request, req *kmsg.ListConfigResourcesRequest) *kmsg.ListConfigResourcesResponse {
+func (a *brokerAPI) listConfigResources(r *network.Request, req *kmsg.ListConfigResourcesRequest) *kmsg.ListConfigResourcesResponse {
 	resp := req.ResponseKind().(*kmsg.ListConfigResourcesResponse)
 	if !authorizeCluster(r, security.DescribeConfigs) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -29,12 +30,12 @@ func layers(image *metadata.Image, static *config.Broker, id int32) config.Layer
 // and of this broker.
 //
 // v1 sources and synonyms. v3 types and documentation.
-func (a *brokerAPI) describeConfigs(r *Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
+func (a *brokerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	return configView{a.image(), a.Config, nodeLoggers{a.ID, a.LogLevel}}.describe(r, req)
 }
 
 // describeConfigs is the same by a controller: of its own node's settings, and of the committed state.
-func (a *ControllerAPI) describeConfigs(r *Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
+func (a *ControllerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	return configView{a.host.Committed(), a.node.Config, nodeLoggers{a.node.ID, a.node.LogLevel}}.describe(r, req)
 }
 
@@ -45,7 +46,7 @@ type configView struct {
 	loggers nodeLoggers
 }
 
-func (v configView) describe(r *Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
+func (v configView) describe(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeConfigsResponse)
 	for i := range req.Resources {
 		asked := &req.Resources[i]
@@ -64,7 +65,7 @@ func (v configView) describe(r *Request, req *kmsg.DescribeConfigsRequest) *kmsg
 				out.Configs = append(out.Configs, describedConfig(entry, req))
 			}
 		}
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.Resources = append(resp.Resources, out)
@@ -81,7 +82,7 @@ type describedError struct {
 func (e *describedError) Error() string { return e.message }
 func (e *describedError) Unwrap() error { return e.code }
 
-func (v configView) entries(r *Request, asked *kmsg.DescribeConfigsRequestResource) ([]config.Entry, error) {
+func (v configView) entries(r *network.Request, asked *kmsg.DescribeConfigsRequestResource) ([]config.Entry, error) {
 	stored := func(kind int8) map[string]string {
 		return v.image.Config(metadata.ConfigResource{Type: kind, Name: asked.ResourceName})
 	}

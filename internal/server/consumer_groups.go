@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -21,7 +22,7 @@ func (a *brokerAPI) servesConsumerGroups() bool {
 // consumerGroupHeartbeat lets a member of the consumer protocol (KIP-848) join, go on, or leave.
 //
 // v1 regular expressions, member ids made by clients.
-func (a *brokerAPI) consumerGroupHeartbeat(r *Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
+func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupHeartbeatResponse)
 	reply, err := a.heartbeatConsumer(r, req)
 	if err == nil {
@@ -45,7 +46,7 @@ func (a *brokerAPI) consumerGroupHeartbeat(r *Request, req *kmsg.ConsumerGroupHe
 	return resp
 }
 
-func (a *brokerAPI) heartbeatConsumer(r *Request, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
+func (a *brokerAPI) heartbeatConsumer(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
 	if !a.servesConsumerGroups() {
 		return nil, kerr.UnsupportedVersion
 	}
@@ -72,7 +73,7 @@ func messageOf(err error) *string {
 }
 
 // consumerGroupDescribe shows groups of the consumer protocol. v1 says which members speak the classic one.
-func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
+func (a *brokerAPI) consumerGroupDescribe(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	for _, id := range req.Groups {
 		out := kmsg.NewConsumerGroupDescribeResponseGroup()
@@ -87,7 +88,7 @@ func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDes
 				out.ErrorMessage = kmsg.StringPtr("Group " + id + " not found.")
 			}
 		}
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.Groups = append(resp.Groups, out)
@@ -95,7 +96,7 @@ func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDes
 	return resp
 }
 
-func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
+func (a *brokerAPI) describeConsumerGroup(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
 	switch {
 	case !a.servesConsumerGroups():
 		return kerr.UnsupportedVersion

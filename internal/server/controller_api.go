@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -61,7 +62,7 @@ func (a *ControllerAPI) Close() { a.watch.close() }
 
 // PeerClosed is told that the other side has closed a connection: when a broker's
 // heartbeats came over it, that broker may be dead. It does not block.
-func (a *ControllerAPI) PeerClosed(closed PeerClosed) {
+func (a *ControllerAPI) PeerClosed(closed network.PeerClosed) {
 	select {
 	case <-a.opened:
 		a.brokerMayBeDead(closed.ConnID)
@@ -91,17 +92,17 @@ func (a *ControllerAPI) Open(host *quorum.Host, node ControllerNode) {
 	a.watch.start(a.followActivity)
 }
 
-func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
+func (a *ControllerAPI) answer(r *network.Request, handle controllerHandler) network.Response {
 	before := a.host.Committed()
 	resp, err := handle(a, r)
 	if errors.Is(err, errUnknownElement) {
-		return CloseConnection(err)
+		return network.CloseConnection(err)
 	}
 	if err != nil {
 		resp = failedResponse(r.Msg, err)
 	}
 	recordChanges(r, before, resp)
-	answer := Reply(resp)
+	answer := network.Reply(resp)
 	if throttled, ok := resp.(kmsg.ThrottleResponse); ok {
 		wait, _ := throttled.Throttle()
 		answer = answer.Muting(time.Duration(wait) * time.Millisecond)
@@ -114,7 +115,7 @@ func (a *ControllerAPI) answer(r *Request, handle controllerHandler) Response {
 // Administrative requests enter the controller's queue one at a time. They run on the goroutine that drives raft, and a
 // batch of large ones would delay its heartbeats until another controller is elected. The slot is not held while the
 // records are replicated.
-func do[T any](a *ControllerAPI, r *Request, request func(c *controller.Controller, at controller.At) controller.Result) (T, error) {
+func do[T any](a *ControllerAPI, r *network.Request, request func(c *controller.Controller, at controller.At) controller.Result) (T, error) {
 	var none T
 	ctx, cancel := patience(r)
 	defer cancel()
@@ -139,7 +140,7 @@ func do[T any](a *ControllerAPI, r *Request, request func(c *controller.Controll
 
 // doCharged is do for a request that makes or removes partitions, which counts against the client's controller mutation
 // quota: from version strictSince on what is beyond it is refused. throttle is in milliseconds.
-func doCharged[T any](a *ControllerAPI, r *Request, strictSince int16, request func(c *controller.Controller, at controller.At) controller.Result) (reply T, throttle int32, err error) {
+func doCharged[T any](a *ControllerAPI, r *network.Request, strictSince int16, request func(c *controller.Controller, at controller.At) controller.Result) (reply T, throttle int32, err error) {
 	var result controller.Result
 	reply, err = do[T](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		at.Client = &controller.Client{User: r.Principal.Name, ID: r.ClientID, Strict: r.Version >= strictSince}
@@ -154,7 +155,7 @@ func doCharged[T any](a *ControllerAPI, r *Request, strictSince int16, request f
 
 // patience bounds how long a client's request waits to be carried out: by the timeout that it names, which is looked at
 // from a second on, or by forwardTimeout. The cluster's own nodes end their requests by themselves.
-func patience(r *Request) (context.Context, context.CancelFunc) {
+func patience(r *network.Request) (context.Context, context.CancelFunc) {
 	switch r.Msg.(type) {
 	case *kmsg.BrokerRegistrationRequest, *kmsg.BrokerHeartbeatRequest, *kmsg.AlterPartitionRequest, *kmsg.AllocateProducerIDsRequest,
 		*kmsg.AssignReplicasToDirsRequest, *kmsg.ControllerRegistrationRequest:
@@ -183,25 +184,25 @@ func faultMessage(fault *controller.Error) *string {
 }
 
 // fetchMetadata serves the metadata log to observers.
-func (a *ControllerAPI) fetchMetadata(r *Request) Response {
+func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
 	if !authorizeCluster(r, security.ClusterAction) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
-		return Reply(resp)
+		return network.Reply(resp)
 	}
-	if err := r.hold(fetchCost(r), true); err != nil {
-		return CloseConnection(err)
+	if err := r.Hold(fetchCost(r), true); err != nil {
+		return network.CloseConnection(err)
 	}
 	r.ReleaseBody()
-	return Reply(a.host.Fetch(r.Context(), req, r.Listener))
+	return network.Reply(a.host.Fetch(r.Context(), req, r.Listener))
 }
 
-func (a *ControllerAPI) fetchSnapshot(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) fetchSnapshot(r *network.Request) (kmsg.Response, error) {
 	return a.host.FetchSnapshot(r.Msg.(*kmsg.FetchSnapshotRequest), r.Listener), nil
 }
 
-func (a *ControllerAPI) describeQuorum(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) describeQuorum(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DescribeQuorumRequest)
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -211,7 +212,7 @@ func (a *ControllerAPI) describeQuorum(r *Request) (kmsg.Response, error) {
 	return a.host.DescribeQuorum(ctx, req)
 }
 
-func (a *ControllerAPI) updateFeatures(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) updateFeatures(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UpdateFeaturesRequest)
 	resp := req.ResponseKind().(*kmsg.UpdateFeaturesResponse)
 	if !authorizeCluster(r, security.Alter) {
@@ -239,7 +240,7 @@ func (a *ControllerAPI) updateFeatures(r *Request) (kmsg.Response, error) {
 }
 
 // describeCluster lists the controllers: clients may bootstrap from them (KIP-919).
-func (a *ControllerAPI) describeCluster(r *Request) kmsg.Response {
+func (a *ControllerAPI) describeCluster(r *network.Request) kmsg.Response {
 	req := r.Msg.(*kmsg.DescribeClusterRequest)
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations, resp.EndpointType = -1, operationsUnknown, controllerEndpoints

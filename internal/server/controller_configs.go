@@ -5,6 +5,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -13,7 +14,7 @@ import (
 type alteredConfig = kmsg.IncrementalAlterConfigsResponseResource
 
 // incrementalAlterConfigs changes single settings of resources.
-func (a *ControllerAPI) incrementalAlterConfigs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) incrementalAlterConfigs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
 	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 	allowed := *req
@@ -40,7 +41,7 @@ func (a *ControllerAPI) incrementalAlterConfigs(r *Request) (kmsg.Response, erro
 
 // checkDirectChange validates broker settings that a client sent straight to the controller (KIP-919), and records a
 // rejection in result.
-func (a *ControllerAPI) checkDirectChange(r *Request, result *alteredConfig, ops []configOp) {
+func (a *ControllerAPI) checkDirectChange(r *network.Request, result *alteredConfig, ops []configOp) {
 	if r.Forwarded || result.ErrorCode != 0 || result.ResourceType != kmsg.ConfigResourceTypeBroker {
 		return
 	}
@@ -63,7 +64,7 @@ func (a *ControllerAPI) alterLoggers(resource *kmsg.IncrementalAlterConfigsReque
 }
 
 // alterConfigs replaces all settings of a resource by those given.
-func (a *ControllerAPI) alterConfigs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterConfigsRequest)
 	allowed := *req
 	allowed.Resources = nil
@@ -86,7 +87,7 @@ func (a *ControllerAPI) alterConfigs(r *Request) (kmsg.Response, error) {
 
 // askAlterConfigs is the answer for a resource before its settings are altered: with an error when the principal
 // may not do that.
-func askAlterConfigs(r *Request, kind kmsg.ConfigResourceType, name string) alteredConfig {
+func askAlterConfigs(r *network.Request, kind kmsg.ConfigResourceType, name string) alteredConfig {
 	answer := kmsg.NewIncrementalAlterConfigsResponseResource()
 	answer.ResourceType, answer.ResourceName = kind, name
 	switch kind {

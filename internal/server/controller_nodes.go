@@ -9,10 +9,11 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/wire"
 )
 
-func (a *ControllerAPI) registerBroker(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerRegistrationRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerRegistrationResponse)
 	reply, err := do[controller.RegisterBrokerReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -29,7 +30,7 @@ func (a *ControllerAPI) registerBroker(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) brokerHeartbeat(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
 	reply, err := do[controller.HeartbeatReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -44,7 +45,7 @@ func (a *ControllerAPI) brokerHeartbeat(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) alterPartition(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionRequest)
 	resp := req.ResponseKind().(*kmsg.AlterPartitionResponse)
 	reply, err := do[controller.AlterPartitionReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.AlterPartition(at, req) })
@@ -68,7 +69,7 @@ func (a *ControllerAPI) alterPartition(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) allocateProducerIDs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) allocateProducerIDs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AllocateProducerIDsRequest)
 	resp := req.ResponseKind().(*kmsg.AllocateProducerIDsResponse)
 	reply, err := do[controller.AllocateProducerIDsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -78,7 +79,7 @@ func (a *ControllerAPI) allocateProducerIDs(r *Request) (kmsg.Response, error) {
 	return resp, err
 }
 
-func (a *ControllerAPI) assignReplicasToDirs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) assignReplicasToDirs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AssignReplicasToDirsRequest)
 	resp := req.ResponseKind().(*kmsg.AssignReplicasToDirsResponse)
 	reply, err := do[controller.AssignReplicasReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -107,7 +108,7 @@ func (a *ControllerAPI) assignReplicasToDirs(r *Request) (kmsg.Response, error) 
 	return resp, nil
 }
 
-func (a *ControllerAPI) registerController(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) registerController(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ControllerRegistrationRequest)
 	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		return c.RegisterController(controller.At{Now: now, Next: next}, req), nil

@@ -8,12 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // electLeaders elects preferred leaders, or (v1, KIP-460) any live replica where there is no leader.
-func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ElectLeadersRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -39,7 +40,7 @@ func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
 
 // alterReassignments moves partitions to other replicas, or cancels moves (KIP-455). v1 may forbid that the replication
 // factor changes (KIP-860).
-func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -67,7 +68,7 @@ func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
 }
 
 // listReassignments lists the partitions that are on the move.
-func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ListPartitionReassignmentsRequest)
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -95,7 +96,7 @@ func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
 }
 
 // unregisterBroker removes a broker from the cluster's metadata (KIP-631): one that will not come back.
-func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterBrokerRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -110,7 +111,7 @@ func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
 }
 
 // unregisterController removes a controller that has no vote from the cluster's metadata: one that will not come back.
-func (a *ControllerAPI) unregisterController(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterControllerRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed

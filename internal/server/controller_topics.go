@@ -7,12 +7,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // createTopics makes topics. v5 answers with effective settings. v7 with ids. Names
 // that may not be created are answered after all others.
-func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
 	everything := authorizeCluster(r, security.Create)
 	allowed := *req
@@ -41,7 +42,7 @@ func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
+func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
 	t := kmsg.NewCreateTopicsResponseTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor, t.Configs = created.Name, -1, -1, []kmsg.CreateTopicsResponseTopicConfig{}
 	if created.Err != nil {
@@ -66,7 +67,7 @@ func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopic
 
 // deleteTopics removes topics by name, from v6 on also by id. Whoever may not
 // describe a topic learns neither its name nor whether it exists.
-func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteTopicsRequest)
 	image := a.host.Committed()
 	wanted := slices.Clone(req.Topics)
@@ -119,7 +120,7 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 }
 
 // createPartitions grows topics.
-func (a *ControllerAPI) createPartitions(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req
 	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !authorizeTopic(r, security.Alter, t.Topic) })

@@ -11,13 +11,14 @@ import (
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // addVoter makes a controller a voter (KIP-853). It must run and answer as who the request says, so that a mistyped id
 // does not cost the quorum its majority. It is answered when the change is committed, also where v1 would do with less.
-func (a *ControllerAPI) addVoter(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AddRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
@@ -43,7 +44,7 @@ func (a *ControllerAPI) addVoter(r *Request) (kmsg.Response, error) {
 }
 
 // removeVoter takes a voter's vote away, alive or not.
-func (a *ControllerAPI) removeVoter(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) removeVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RemoveRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
@@ -56,7 +57,7 @@ func (a *ControllerAPI) removeVoter(r *Request) (kmsg.Response, error) {
 // voterTimeout bounds the wait for the commit of a removal, whose request has no timeout of its own.
 const voterTimeout = 15 * time.Second
 
-func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32, dir kafka.UUID) error {
+func (a *ControllerAPI) mayChangeVoters(r *network.Request, clusterID *string, id int32, dir kafka.UUID) error {
 	switch {
 	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -15,7 +16,7 @@ import (
 // envelope answers a request that a broker forwards on behalf of a client
 // (KIP-590): it is authorized as from that client, and its answer travels back
 // whole.
-func (a *ControllerAPI) envelope(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.EnvelopeRequest)
 	data, err := a.openEnvelope(r, req)
 	if err != nil {
@@ -26,7 +27,7 @@ func (a *ControllerAPI) envelope(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
+func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
 	principal, ok := decodePrincipal(req.RequestPrincipal)
 	if !ok {
 		return nil, kerr.PrincipalDeserializationFailure
@@ -37,7 +38,7 @@ func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]b
 	inner, err := r.Unwrap(req.RequestData, principal, req.ClientHostAddress, func(key int16) bool {
 		return a.forwardable[key] != nil
 	})
-	if errors.Is(err, ErrNotForwardable) {
+	if errors.Is(err, network.ErrNotForwardable) {
 		return nil, kerr.InvalidRequest
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion

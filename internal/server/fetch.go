@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
@@ -17,12 +18,12 @@ import (
 )
 
 // fetchCost estimates the memory in bytes of a Fetch in progress, without the partitions that its session adds.
-func fetchCost(r *Request) int64 {
+func fetchCost(r *network.Request) int64 {
 	entries := len(r.Fetch.ForgottenTopics)
 	for i := range r.Fetch.Topics {
 		entries += max(1, len(r.Fetch.Topics[i].Partitions))
 	}
-	return int64(requestCost + r.Size + entries*partitionCost)
+	return int64(network.RequestCost + r.Size + entries*network.PartitionCost)
 }
 
 // handleFetch reads records for one Fetch. They stay in their files until the answer
@@ -31,15 +32,15 @@ func fetchCost(r *Request) int64 {
 // v5 log start offset. v7 sessions (KIP-227). v9 leader epoch. v10 zstd. v11 rack and
 // preferred replica. v12 flexible, last fetched epoch and diverging epoch. v13 topic ids.
 // v15 replica state. v16 leaders' addresses (KIP-951).
-func (a *brokerAPI) handleFetch(r *Request) Response {
+func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	req := r.Fetch
 	sessions := a.sessions
-	if r.fromBroker() {
+	if r.FromBroker() {
 		sessions = a.brokerSessions
 	}
-	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*partitionCost
-	if err := r.hold(cost, true); err != nil {
-		return CloseConnection(err)
+	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*network.PartitionCost
+	if err := r.Hold(cost, true); err != nil {
+		return network.CloseConnection(err)
 	}
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
@@ -50,23 +51,23 @@ func (a *brokerAPI) handleFetch(r *Request) Response {
 		release = a.fetch(r, req, resp, session)
 	}
 	// The read results, about half of the cost, stay in memory until the response is sent.
-	if !r.trySending(cost/2 + int64(resp.BufferSize())) {
+	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
-		if err := r.awaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+		if err := r.AwaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
 			release()
-			return CloseConnection(err)
+			return network.CloseConnection(err)
 		}
 	}
 	frame, err := resp.Append(r.CorrelationID)
 	if err != nil {
 		release()
-		return CloseConnection(err)
+		return network.CloseConnection(err)
 	}
-	return ReplySegments(frame, release)
+	return network.ReplySegments(frame, release)
 }
 
 // fetch fills the answer. Its records stay in their files until release.
-func (a *brokerAPI) fetch(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
+func (a *brokerAPI) fetch(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
 	targets, refused := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
@@ -95,7 +96,7 @@ func sessionErrorCode(err error) int16 {
 
 // admitFetch resolves topics and asks the authorizer. What it refuses is answered
 // beside what replicas answer, in the order of the request.
-func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
+func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
 	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
 	refused := map[int]error{}
@@ -145,7 +146,7 @@ func (a *brokerAPI) packsZstd(image *metadata.Image, topic string) bool {
 
 // fetchResponse lays out the answer, partitions of one topic that follow each other
 // together.
-func (a *brokerAPI) fetchResponse(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, refused map[int]error, result *replica.FetchResult) {
+func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, refused map[int]error, result *replica.FetchResult) {
 	resp.SessionID = session.sessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -19,22 +20,22 @@ const forwardTimeout = 60 * time.Second
 
 // forward hands a request to the active controller and passes its answer on as it is:
 // the correlation id inside is the client's own.
-func (a *brokerAPI) forward(r *Request) Response {
+func (a *brokerAPI) forward(r *network.Request) network.Response {
 	answer, err := a.askController(r, r.Frame())
 	if err != nil {
 		return notForwarded(r, err)
 	}
-	if err := r.awaitSending(int64(len(answer))); err != nil {
-		return CloseConnection(err)
+	if err := r.AwaitSending(int64(len(answer))); err != nil {
+		return network.CloseConnection(err)
 	}
 	frame := kbin.AppendInt32(make([]byte, 0, 4+len(answer)), int32(len(answer)))
 	frame = append(frame, answer...)
-	return ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, answer))
+	return network.ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, answer))
 }
 
 // mutationThrottle is how long an answer tells the client to wait: of those that the controller mutation quota concerns,
 // all of which begin with it.
-func mutationThrottle(r *Request, answer []byte) time.Duration {
+func mutationThrottle(r *network.Request, answer []byte) time.Duration {
 	switch kmsg.Key(r.Key) {
 	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions:
 		_, body, err := wire.DecodeResponseHeader(answer, r.Key, r.Msg.IsFlexible())
@@ -48,7 +49,7 @@ func mutationThrottle(r *Request, answer []byte) time.Duration {
 
 // askController hands the frame of a request, from its header on, to the active
 // controller, as from the client that sent r.
-func (a *brokerAPI) askController(r *Request, frame []byte) ([]byte, error) {
+func (a *brokerAPI) askController(r *network.Request, frame []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 	defer cancel()
 	before := a.image()
@@ -62,14 +63,14 @@ func (a *brokerAPI) askController(r *Request, frame []byte) ([]byte, error) {
 }
 
 // notForwarded answers a request that no controller took, in the request's own form.
-func notForwarded(r *Request, err error) Response {
+func notForwarded(r *network.Request, err error) network.Response {
 	if errors.Is(err, broker.ErrVersionUnknownToController) {
-		return CloseConnection(err) // the client must learn the versions anew
+		return network.CloseConnection(err) // the client must learn the versions anew
 	}
 	if errors.Is(err, broker.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
 		err = kerr.RequestTimedOut
 	} else {
 		err = kerr.UnknownServerError
 	}
-	return Reply(failedResponse(r.Msg, err))
+	return network.Reply(failedResponse(r.Msg, err))
 }

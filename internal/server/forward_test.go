@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -27,7 +28,7 @@ func TestM026_requests_that_no_controller_took(t *testing.T) {
 		}
 		for version := api.Min; version <= api.Max; version++ {
 			name := fmt.Sprintf("%s v%d", kmsg.NameForKey(key), version)
-			r := &Request{Key: key, Version: version, Msg: oneItem(key)}
+			r := &network.Request{Key: key, Version: version, Msg: oneItem(key)}
 			r.Msg.SetVersion(version)
 			for _, row := range []struct {
 				err  error

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -17,7 +18,7 @@ const offsetsByID = 10
 // here refuse is answered beside what the group answers, in the request's order.
 //
 // v6 leader epoch. v7 instance id. v8 flexible. v9 member epochs. v10 topic ids.
-func (a *brokerAPI) offsetCommit(r *Request, req *kmsg.OffsetCommitRequest) *kmsg.OffsetCommitResponse {
+func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitRequest) *kmsg.OffsetCommitResponse {
 	image := a.image()
 	groupAllowed := authorizeGroup(r, security.Read, req.Group)
 	refused := make([][]error, len(req.Topics))
@@ -70,7 +71,7 @@ func (a *brokerAPI) offsetCommit(r *Request, req *kmsg.OffsetCommitRequest) *kms
 
 // admitOffset says whether an offset of a partition may be committed. The topic is named by its id or its name; known is
 // the one that was found.
-func (a *brokerAPI) admitOffset(r *Request, byID bool, name string, known *metadata.Topic, found bool, partition int32) error {
+func (a *brokerAPI) admitOffset(r *network.Request, byID bool, name string, known *metadata.Topic, found bool, partition int32) error {
 	if byID {
 		if !found {
 			return kerr.UnknownTopicID
@@ -90,7 +91,7 @@ func (a *brokerAPI) admitOffset(r *Request, byID bool, name string, known *metad
 }
 
 // commitAdmitted commits what passed the checks; the results are flat, in order.
-func (a *brokerAPI) commitAdmitted(r *Request, req *kmsg.OffsetCommitRequest) []error {
+func (a *brokerAPI) commitAdmitted(r *network.Request, req *kmsg.OffsetCommitRequest) []error {
 	var results []error
 	reply, err := a.Groups.OffsetCommit(r.Context(), req)
 	for i := range req.Topics {
@@ -110,10 +111,10 @@ func (a *brokerAPI) commitAdmitted(r *Request, req *kmsg.OffsetCommitRequest) []
 //
 // v2 all topics, error of the group. v5 leader epoch. v7 require stable. v8 several
 // groups. v9 member epoch. v10 topic ids.
-func (a *brokerAPI) offsetFetch(r *Request, req *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
+func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
 	if req.RequireStable {
-		r.leaveBuilders() // it waits for pending commits to be replicated
+		r.LeaveBuilders() // it waits for pending commits to be replicated
 	}
 	if req.Version >= 8 {
 		for i := range req.Groups {
@@ -121,7 +122,7 @@ func (a *brokerAPI) offsetFetch(r *Request, req *kmsg.OffsetFetchRequest) *kmsg.
 			fetched := a.fetchGroup(r, req, asked.Group, &group.Fetcher{MemberID: asked.MemberID, Epoch: asked.MemberEpoch}, asked.Topics == nil, asked.Topics)
 			out := kmsg.NewOffsetFetchResponseGroup()
 			out.Group, out.ErrorCode, out.Topics = asked.Group, fetched.code, fetched.topics
-			if !r.reserve(&out) {
+			if !r.Reserve(&out) {
 				return resp
 			}
 			resp.Groups = append(resp.Groups, out)
@@ -158,7 +159,7 @@ type fetchedOffsets struct {
 	topics []kmsg.OffsetFetchResponseGroupTopic
 }
 
-func (a *brokerAPI) fetchGroup(r *Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool, topics []kmsg.OffsetFetchRequestGroupTopic) fetchedOffsets {
+func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool, topics []kmsg.OffsetFetchRequestGroupTopic) fetchedOffsets {
 	empty := []kmsg.OffsetFetchResponseGroupTopic{}
 	if !authorizeGroup(r, security.Describe, groupID) {
 		return fetchedOffsets{kerr.GroupAuthorizationFailed.Code, empty}
@@ -237,7 +238,7 @@ func failedOffsets(topics []kmsg.OffsetFetchRequestGroupTopic, code int16) []kms
 
 // offsetDelete removes offsets of topics that the group is not subscribed to
 // (KIP-496).
-func (a *brokerAPI) offsetDelete(r *Request, req *kmsg.OffsetDeleteRequest) *kmsg.OffsetDeleteResponse {
+func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteRequest) *kmsg.OffsetDeleteResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetDeleteResponse)
 	if !authorizeGroup(r, security.Delete, req.Group) {
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code

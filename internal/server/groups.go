@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -23,7 +24,7 @@ const (
 // topic, and has the topic created when it is missing.
 //
 // v1 key types, error message. v4 several keys (KIP-699).
-func (a *brokerAPI) findCoordinator(r *Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
+func (a *brokerAPI) findCoordinator(r *network.Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	if req.Version >= 4 {
 		for _, key := range req.CoordinatorKeys {
@@ -43,7 +44,7 @@ func (a *brokerAPI) findCoordinator(r *Request, req *kmsg.FindCoordinatorRequest
 	return resp
 }
 
-func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
+func (a *brokerAPI) coordinatorOf(r *network.Request, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
 	out := kmsg.NewFindCoordinatorResponseCoordinator()
 	out.Key, out.NodeID, out.Port, out.ErrorMessage = key, -1, -1, new(string) // Kafka leaves the message empty here
 	fail := func(err *kerr.Error) kmsg.FindCoordinatorResponseCoordinator {
@@ -90,14 +91,14 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 //
 // v2 throttle time. v4 MEMBER_ID_REQUIRED (KIP-394). v5 static members (KIP-345). v7
 // protocol type, null protocol. v8 reason. v9 the leader may skip the assignment.
-func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
+func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
 	resp := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	resp.Generation = -1
 	var reply *group.JoinReply
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if authorizeGroup(r, security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.releaseRequest)
+		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.ReleaseRequest)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}
@@ -120,7 +121,7 @@ func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.Join
 
 // syncGroup gives a member its assignment, once the leader has sent it. v5 checks
 // the protocol.
-func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.SyncGroupResponse {
+func (a *brokerAPI) syncGroup(r *network.Request, req *kmsg.SyncGroupRequest) *kmsg.SyncGroupResponse {
 	resp := req.ResponseKind().(*kmsg.SyncGroupResponse)
 	resp.MemberAssignment = []byte{}
 	var reply *group.SyncReply
@@ -132,7 +133,7 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 		err = group.ErrInvalidGroupID
 	}
 	if err == nil {
-		reply, err = a.Groups.SyncGroup(r.Context(), req, r.releaseRequest)
+		reply, err = a.Groups.SyncGroup(r.Context(), req, r.ReleaseRequest)
 	}
 	if err != nil {
 		resp.ErrorCode = errorCode(err)
@@ -144,7 +145,7 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 
 // heartbeat keeps a member's session. While the coordinator loads, members are told
 // that all is well, as Kafka does: they would otherwise rejoin for nothing.
-func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
+func (a *brokerAPI) heartbeat(r *network.Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	switch {
 	case !authorizeGroup(r, security.Read, req.Group):
@@ -165,7 +166,7 @@ func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.Hear
 }
 
 // leaveGroup removes members. v3 several of them, by instance id too (KIP-345).
-func (a *brokerAPI) leaveGroup(r *Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
+func (a *brokerAPI) leaveGroup(r *network.Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
 	resp := req.ResponseKind().(*kmsg.LeaveGroupResponse)
 	switch {
 	case !authorizeGroup(r, security.Read, req.Group):
@@ -191,7 +192,7 @@ func (a *brokerAPI) leaveGroup(r *Request, req *kmsg.LeaveGroupRequest) *kmsg.Le
 
 // describeGroups shows classic groups. v3 operations. v4 instance ids. v6 says when a
 // group does not exist.
-func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) *kmsg.DescribeGroupsResponse {
+func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsRequest) *kmsg.DescribeGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
 	for _, id := range req.Groups {
 		out := kmsg.NewDescribeGroupsResponseGroup()
@@ -225,7 +226,7 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
 			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id}, groupOperations)
 		}
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.Groups = append(resp.Groups, out)
@@ -235,7 +236,7 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 
 // listGroups lists the groups that this broker coordinates. Whoever may describe the
 // cluster sees all, others those they may describe.
-func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
+func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 	resp.Groups = []kmsg.ListGroupsResponseGroup{}
 	listed, err := a.Groups.ListGroups(r.Context(), req.StatesFilter, req.TypesFilter)
@@ -256,7 +257,7 @@ func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.Li
 }
 
 // deleteGroups deletes groups without members, with their offsets.
-func (a *brokerAPI) deleteGroups(r *Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
+func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DeleteGroupsResponse)
 	seen := map[string]bool{}
 	for _, id := range req.Groups {

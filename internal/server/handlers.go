@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -101,17 +102,17 @@ func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 var internalTopics = map[string]bool{kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true}
 
 // authorizeTopic asks whether the request's principal may do op on a topic.
-func authorizeTopic(r *Request, op security.Operation, topic string) bool {
+func authorizeTopic(r *network.Request, op security.Operation, topic string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Topic, Name: topic})
 }
 
 // authorizeGroup asks the same of a group.
-func authorizeGroup(r *Request, op security.Operation, group string) bool {
+func authorizeGroup(r *network.Request, op security.Operation, group string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Group, Name: group})
 }
 
 // authorizeCluster asks the same of the cluster.
-func authorizeCluster(r *Request, op security.Operation) bool {
+func authorizeCluster(r *network.Request, op security.Operation) bool {
 	return r.Authorize(op, security.TheCluster)
 }
 

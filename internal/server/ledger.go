@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
@@ -24,7 +25,7 @@ import (
 const ledgerPage = 1000
 
 // readLedger answers the field wire.TagLedger. The rings hold what the ledger's topic holds, so they take the same right.
-func (a *brokerAPI) readLedger(r *Request, asked []byte) ([]byte, error) {
+func (a *brokerAPI) readLedger(r *network.Request, asked []byte) ([]byte, error) {
 	if !authorizeTopic(r, security.Read, ledger.Topic) {
 		return nil, kerr.TopicAuthorizationFailed
 	}
@@ -47,10 +48,10 @@ func (a *brokerAPI) createLedgerTopic() {
 	}
 }
 
-func eventActor(r *Request) string { return ledger.Client(r.ClientID, r.ClientAddr.String()) }
+func eventActor(r *network.Request) string { return ledger.Client(r.ClientID, r.ClientAddr.String()) }
 
 // tellOutOfRange tells that a consumer's fetch failed, if that was for its offset: a reset is what follows.
-func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
+func (a *brokerAPI) tellOutOfRange(r *network.Request, err error) {
 	var out *core.OffsetOutOfRangeError
 	if !errors.As(err, &out) {
 		return
@@ -69,14 +70,14 @@ func (a *brokerAPI) tellOutOfRange(r *Request, err error) {
 }
 
 // recordEvent records an event with the request as its cause and the client as its actor.
-func recordEvent(r *Request, entry ledger.Entry) {
+func recordEvent(r *network.Request, entry ledger.Entry) {
 	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
 	entry.Actor = eventActor(r)
 	ledger.Record(r.Logger(), entry)
 }
 
 // recordForwardedChanges is tellChanges for the frame that the controller answered with.
-func recordForwardedChanges(r *Request, before *metadata.Image, answer []byte) {
+func recordForwardedChanges(r *network.Request, before *metadata.Image, answer []byte) {
 	resp := r.Msg.ResponseKind()
 	if _, body, err := wire.DecodeResponseHeader(answer, r.Key, r.Msg.IsFlexible()); err == nil && resp.ReadFrom(body) == nil {
 		recordChanges(r, before, resp)
@@ -85,7 +86,7 @@ func recordForwardedChanges(r *Request, before *metadata.Image, answer []byte) {
 
 // recordChanges tells what an administrator's request has changed, by its answer. That is the task of the node that the
 // txnClient spoke to: the metadata log does not say who asked.
-func recordChanges(r *Request, before *metadata.Image, resp kmsg.Response) {
+func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Response) {
 	done := func(code int16, reason ledger.Reason, topic string, partition *int32, info ledger.AdminInfo) {
 		if code == 0 {
 			recordEvent(r, ledger.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
@@ -149,7 +150,7 @@ func recordChanges(r *Request, before *metadata.Image, resp kmsg.Response) {
 	}
 }
 
-func recordIncrementalAlter(r *Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
+func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
 	for _, answer := range resp.Resources {
 		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
@@ -164,7 +165,7 @@ func recordIncrementalAlter(r *Request, before *metadata.Image, resp *kmsg.Incre
 	}
 }
 
-func recordAlterConfigs(r *Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
+func recordAlterConfigs(r *network.Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
 	for _, answer := range resp.Resources {
 		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
@@ -188,7 +189,7 @@ func (c configResource) storedIn(image *metadata.Image) map[string]string {
 }
 
 // recordConfigChange tells the change of one setting. Values that DescribeConfigs would hide are left out.
-func recordConfigChange(r *Request, of configResource, old map[string]string, change configOp) {
+func recordConfigChange(r *network.Request, of configResource, old map[string]string, change configOp) {
 	entry := ledger.Entry{Reason: ledger.SettingChanged}
 	info := ledger.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}
 	if value, ok := old[change.name]; ok {

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -17,7 +18,7 @@ import (
 //
 // v3 a top-level error. v4 the bytes of the volume. v5 whether the directory takes new replicas. A directory that fills
 // says so in a tagged field of Stele's own, from v2 on, which other clients skip.
-func (a *brokerAPI) describeLogDirs(r *Request, req *kmsg.DescribeLogDirsRequest) *kmsg.DescribeLogDirsResponse {
+func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDirsRequest) *kmsg.DescribeLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeLogDirsResponse)
 	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
@@ -55,7 +56,7 @@ func (a *brokerAPI) describeLogDirs(r *Request, req *kmsg.DescribeLogDirsRequest
 
 // alterReplicaLogDirs makes replicas of this broker move to other log directories: their copies are made in the background,
 // and DescribeLogDirs shows how far they are.
-func (a *brokerAPI) alterReplicaLogDirs(r *Request, req *kmsg.AlterReplicaLogDirsRequest) *kmsg.AlterReplicaLogDirsResponse {
+func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterReplicaLogDirsRequest) *kmsg.AlterReplicaLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.AlterReplicaLogDirsResponse)
 	allowed := authorizeCluster(r, security.Alter)
 	at := map[string]int{}

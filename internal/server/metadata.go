@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -22,7 +23,7 @@ var (
 )
 
 // authorizedOperations is the bit field of what the principal may do on a resource.
-func authorizedOperations(r *Request, on security.Resource, all []security.Operation) int32 {
+func authorizedOperations(r *network.Request, on security.Resource, all []security.Operation) int32 {
 	var bits int32
 	for _, op := range all {
 		if r.Authorize(op, on) {
@@ -37,7 +38,7 @@ func authorizedOperations(r *Request, on security.Resource, all []security.Opera
 // v0 lists only replicas that are alive. v4 says whether a missing topic may be
 // created. v5 offline replicas. v7 leader epochs. v8 operations. v10 topic ids, v12 also
 // in requests.
-func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
+func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
 	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil || t.TopicID != [16]byte{} }) {
@@ -62,7 +63,7 @@ func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.Metada
 		for name, topic := range image.Topics().All() {
 			if authorizeTopic(r, security.Describe, name) {
 				resp.Topics = append(resp.Topics, describeTopic(r, image, topic, req))
-				if !r.reserve(&resp.Topics[len(resp.Topics)-1]) {
+				if !r.Reserve(&resp.Topics[len(resp.Topics)-1]) {
 					break
 				}
 			}
@@ -93,7 +94,7 @@ func (a *brokerAPI) metadata(r *Request, req *kmsg.MetadataRequest) *kmsg.Metada
 				missing = append(missing, *topic.Topic)
 			}
 		}
-		if !r.reserve(&topic) {
+		if !r.Reserve(&topic) {
 			return resp
 		}
 		resp.Topics = append(resp.Topics, topic)
@@ -107,7 +108,7 @@ type metadataKey struct {
 	id   [16]byte
 }
 
-func (a *brokerAPI) metadataTopic(r *Request, image *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
+func (a *brokerAPI) metadataTopic(r *network.Request, image *metadata.Image, req *kmsg.MetadataRequest, wanted *kmsg.MetadataRequestTopic) kmsg.MetadataResponseTopic {
 	byID := wanted.TopicID != ([16]byte{})
 	if wanted.Topic == nil && !byID {
 		return failedTopic(wanted, kerr.InvalidRequest)
@@ -143,7 +144,7 @@ func (a *brokerAPI) metadataTopic(r *Request, image *metadata.Image, req *kmsg.M
 }
 
 // mayAutoCreate says what speaks against the creation of a missing topic.
-func (a *brokerAPI) mayAutoCreate(r *Request, name string) error {
+func (a *brokerAPI) mayAutoCreate(r *network.Request, name string) error {
 	switch {
 	case !internalTopics[name] && !authorizeCluster(r, security.Create) && !authorizeTopic(r, security.Create, name):
 		return kerr.TopicAuthorizationFailed
@@ -152,7 +153,7 @@ func (a *brokerAPI) mayAutoCreate(r *Request, name string) error {
 }
 
 // autoCreate has missing topics created, in one request; clients ask again.
-func (a *brokerAPI) autoCreate(r *Request, missing []string) {
+func (a *brokerAPI) autoCreate(r *network.Request, missing []string) {
 	ordinary := missing[:0]
 	for _, name := range missing {
 		if internalTopics[name] {
@@ -194,7 +195,7 @@ func metadataBrokers(image *metadata.Image, listener string) ([]kmsg.MetadataRes
 	return brokers, brokers[rand.IntN(len(brokers))].NodeID
 }
 
-func describeTopic(r *Request, image *metadata.Image, topic *metadata.Topic, req *kmsg.MetadataRequest) kmsg.MetadataResponseTopic {
+func describeTopic(r *network.Request, image *metadata.Image, topic *metadata.Topic, req *kmsg.MetadataRequest) kmsg.MetadataResponseTopic {
 	out := kmsg.NewMetadataResponseTopic()
 	out.Topic, out.TopicID, out.IsInternal = &topic.Name, topic.ID, internalTopics[topic.Name]
 	out.AuthorizedOperations = operationsUnknown

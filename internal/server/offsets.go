@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
@@ -15,7 +16,7 @@ import (
 //
 // v2 isolation level. v4 leader epochs. v5 may answer OFFSET_NOT_AVAILABLE, which is
 // LEADER_NOT_AVAILABLE before. v6 flexible. v7, v8, v9, v11 add special timestamps.
-func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
+func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
@@ -60,7 +61,7 @@ func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.
 
 // offsetForLeaderEpoch says where an epoch ends in the leader's log (KIP-101,
 // KIP-320). Whoever may act for the cluster, or describe the topic, may ask.
-func (a *brokerAPI) offsetForLeaderEpoch(r *Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
+func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
 	clusterAllowed := authorizeCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
 	var queries []replica.EpochQuery
@@ -101,7 +102,7 @@ func (a *brokerAPI) offsetForLeaderEpoch(r *Request, req *kmsg.OffsetForLeaderEp
 }
 
 // deleteRecords raises log starts; -1 stands for the high watermark.
-func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *kmsg.DeleteRecordsResponse {
+func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsRequest) *kmsg.DeleteRecordsResponse {
 	image := a.image()
 	refused := func(topic string, partition int32) error {
 		switch _, known := image.Partition(topic, partition); {

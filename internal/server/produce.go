@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
@@ -31,11 +32,11 @@ type produceSlot struct {
 //
 // v3 first with record batches v2. v7 zstd. v8 errors per record. v9 flexible.
 // v10 names the new leader and its address (KIP-951). v12 KIP-890. v13 topic ids.
-func (a *brokerAPI) handleProduce(r *Request) Response {
+func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	req := r.Produce
 	cost, responseSize := produceCost(r)
-	if err := r.hold(cost, false); err != nil {
-		return CloseConnection(err)
+	if err := r.Hold(cost, false); err != nil {
+		return network.CloseConnection(err)
 	}
 	slots, partitions := a.admitProduce(r, req)
 	appends := replica.ProduceRequest{
@@ -43,7 +44,7 @@ func (a *brokerAPI) handleProduce(r *Request) Response {
 		Version: req.Version, Partitions: partitions,
 	}
 	if req.TransactionID != nil {
-		r.releaseAdmission()
+		r.ReleaseAdmission()
 		if err := a.admitTransaction(r, &appends, *req.TransactionID); err != nil {
 			for i := range slots {
 				slots[i].err, slots[i].pending = err, -1
@@ -59,31 +60,31 @@ func (a *brokerAPI) handleProduce(r *Request) Response {
 		}
 	}
 	r.ReleaseBody()
-	return Later(delayed.Done(), func() Response {
+	return network.Later(delayed.Done(), func() network.Response {
 		resp := a.produceResponse(r, req, slots, delayed.Results())
 		throttle := delayed.Throttle().Truncate(time.Millisecond)
 		resp.ThrottleMillis = int32(throttle / time.Millisecond)
 		switch {
 		case req.Acks != 0 && produceFailed(resp):
-			return ReplySized(resp, sizeOf(resp)).Muting(throttle)
+			return network.ReplySized(resp, network.SizeOf(resp)).Muting(throttle)
 		case req.Acks != 0:
-			return ReplySized(resp, responseSize).Muting(throttle)
+			return network.ReplySized(resp, responseSize).Muting(throttle)
 		case produceFailed(resp):
-			return CloseConnection(errUnacknowledged)
+			return network.CloseConnection(errUnacknowledged)
 		}
-		return NoReply().Muting(throttle)
+		return network.NoReply().Muting(throttle)
 	})
 }
 
 // produceCost estimates, in bytes, the memory of a waiting Produce request and its encoded response without errors.
-func produceCost(r *Request) (cost, responseSize int64) {
+func produceCost(r *network.Request) (cost, responseSize int64) {
 	const encodedEntry = 40
 	entries, names := 0, 0
 	for i := range r.Produce.Topics {
 		entries += 1 + len(r.Produce.Topics[i].Partitions)
 		names += len(r.Produce.Topics[i].Topic)
 	}
-	cost = int64(requestCost + len(r.ClientID) + names + entries*partitionCost)
+	cost = int64(network.RequestCost + len(r.ClientID) + names + entries*network.PartitionCost)
 	if r.Produce.TransactionID != nil {
 		cost += int64(r.Size) // the records are kept while the transaction is verified
 	}
@@ -96,7 +97,7 @@ var errUnacknowledged = errors.New("a produce with acks=0 failed")
 
 // admitProduce makes the checks that need no log, each in its place: a later one is
 // never reported where an earlier one fails.
-func (a *brokerAPI) admitProduce(r *Request, req *kmsg.ProduceRequest) ([]produceSlot, []replica.ProducePartition) {
+func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) ([]produceSlot, []replica.ProducePartition) {
 	image := a.image()
 	var slots []produceSlot
 	var partitions []replica.ProducePartition
@@ -136,7 +137,7 @@ func (a *brokerAPI) admitProduce(r *Request, req *kmsg.ProduceRequest) ([]produc
 // refusesTransaction says whether the request writes in a transaction that is not its
 // to write in: whoever sends transactional records must name a transactional id.
 // Markers are left to the check of the batch, which refuses them of every client.
-func (a *brokerAPI) refusesTransaction(r *Request, req *kmsg.ProduceRequest) bool {
+func (a *brokerAPI) refusesTransaction(r *network.Request, req *kmsg.ProduceRequest) bool {
 	for i := range req.Topics {
 		for k := range req.Topics[i].Partitions {
 			batch, err := record.SplitProduce(req.Topics[i].Partitions[k].Records)
@@ -149,13 +150,13 @@ func (a *brokerAPI) refusesTransaction(r *Request, req *kmsg.ProduceRequest) boo
 }
 
 // admitTransaction has the transaction's coordinator asked about transactional batches.
-func (a *brokerAPI) admitTransaction(r *Request, appends *replica.ProduceRequest, transactionalID string) error {
+func (a *brokerAPI) admitTransaction(r *network.Request, appends *replica.ProduceRequest, transactionalID string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	return a.Replicas.AdmitTransaction(ctx, appends, transactionalID)
 }
 
-func (a *brokerAPI) admitPartition(r *Request, req *kmsg.ProduceRequest, topic string, p *kmsg.ProduceRequestTopicPartition) error {
+func (a *brokerAPI) admitPartition(r *network.Request, req *kmsg.ProduceRequest, topic string, p *kmsg.ProduceRequestTopicPartition) error {
 	if _, ok := a.image().Partition(topic, p.Partition); !ok {
 		return kerr.UnknownTopicOrPartition
 	}
@@ -173,7 +174,7 @@ func (a *brokerAPI) admitPartition(r *Request, req *kmsg.ProduceRequest, topic s
 	return nil
 }
 
-func (a *brokerAPI) produceResponse(r *Request, req *kmsg.ProduceRequest, slots []produceSlot, results []replica.ProduceResult) *kmsg.ProduceResponse {
+func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest, slots []produceSlot, results []replica.ProduceResult) *kmsg.ProduceResponse {
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
@@ -278,7 +279,7 @@ func produceFailed(resp *kmsg.ProduceResponse) bool {
 //
 // v2 flexible. v3 a producer that knows its id asks for a new epoch (KIP-360): that
 // is for transactional producers, and one without a transactional id gets a new id.
-func (a *brokerAPI) initProducerID(r *Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
+func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
 	if req.TransactionalID != nil {
@@ -305,7 +306,7 @@ func (a *brokerAPI) initProducerID(r *Request, req *kmsg.InitProducerIDRequest) 
 
 // mayWriteSomeTopic: whoever may write some topic may be an idempotent producer
 // (KIP-679).
-func (a *brokerAPI) mayWriteSomeTopic(r *Request) bool {
+func (a *brokerAPI) mayWriteSomeTopic(r *network.Request) bool {
 	for name := range a.image().Topics().All() {
 		if authorizeTopic(r, security.Write, name) {
 			return true

@@ -5,12 +5,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // describeProducers tells what partitions know of their producers: all they remember,
 // idle ones and plain idempotent ones too. Any replica may be asked (KIP-664).
-func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersRequest) *kmsg.DescribeProducersResponse {
+func (a *brokerAPI) describeProducers(r *network.Request, req *kmsg.DescribeProducersRequest) *kmsg.DescribeProducersResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	for i := range req.Topics {
@@ -27,7 +28,7 @@ func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersReq
 		topic := kmsg.NewDescribeProducersResponseTopic()
 		topic.Topic = asked.Topic
 		topic.Partitions = make([]kmsg.DescribeProducersResponseTopicPartition, 0, len(asked.Partitions))
-		if !r.reserve(&topic) {
+		if !r.Reserve(&topic) {
 			return resp
 		}
 		for _, partition := range asked.Partitions {
@@ -40,7 +41,7 @@ func (a *brokerAPI) describeProducers(r *Request, req *kmsg.DescribeProducersReq
 			if err != nil {
 				p.ErrorCode, p.ErrorMessage = errorCode(err), textOrNil(protocolError(err).Description)
 			}
-			if !r.reserve(&p) {
+			if !r.Reserve(&p) {
 				return resp
 			}
 			topic.Partitions = append(topic.Partitions, p)

@@ -10,11 +10,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // describeClientQuotas lists quotas of users, client ids and addresses as this broker's image has them.
-func (a *brokerAPI) describeClientQuotas(r *Request, req *kmsg.DescribeClientQuotasRequest) *kmsg.DescribeClientQuotasResponse {
+func (a *brokerAPI) describeClientQuotas(r *network.Request, req *kmsg.DescribeClientQuotasRequest) *kmsg.DescribeClientQuotasResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClientQuotasResponse)
 	fail := func(code int16, message string) *kmsg.DescribeClientQuotasResponse {
 		resp.ErrorCode, resp.ErrorMessage, resp.Entries = code, &message, nil
@@ -50,7 +51,7 @@ const hostLookup = 5 * time.Second
 
 // alterClientQuotas sets and removes quotas. An entity that names a host that nobody knows is refused here: the
 // controller asks nobody.
-func (a *ControllerAPI) alterClientQuotas(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterClientQuotasRequest)
 	if !authorizeCluster(r, security.AlterConfigs) {
 		return nil, kerr.ClusterAuthorizationFailed

@@ -6,21 +6,22 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // describeScram lists users' SCRAM credentials (KIP-554) as this broker's image has them: mechanisms and iterations,
 // never salts or keys.
-func (a *brokerAPI) describeScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
+func (a *brokerAPI) describeScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	return describedScram(r, req, a.image())
 }
 
 // describeScram is the same by a controller, of the committed state.
-func (a *ControllerAPI) describeScram(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) describeScram(r *network.Request) (kmsg.Response, error) {
 	return describedScram(r, r.Msg.(*kmsg.DescribeUserSCRAMCredentialsRequest), a.host.Committed()), nil
 }
 
-func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
+func describedScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
 	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
@@ -44,7 +45,7 @@ func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, i
 }
 
 // alterScram sets and deletes credentials. Each user is answered once.
-func (a *ControllerAPI) alterScram(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -15,10 +16,10 @@ import (
 // who asks, and nowhere else: over a plain one anybody could.
 
 // allowsTokens says whether tokens may be asked for over the connection of a request.
-func allowsTokens(r *Request) bool { return r.Protected() }
+func allowsTokens(r *network.Request) bool { return r.Protected() }
 
 // tokenOwner is who a token is asked for: the client itself if nobody is named.
-func tokenOwner(r *Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
+func tokenOwner(r *network.Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
 	if req.OwnerPrincipalName == nil || *req.OwnerPrincipalName == "" {
 		return r.Principal
 	}
@@ -29,7 +30,7 @@ func tokenOwner(r *Request, req *kmsg.CreateDelegationTokenRequest) security.Pri
 	return owner
 }
 
-func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateDelegationTokenRequest)
 	resp := req.ResponseKind().(*kmsg.CreateDelegationTokenResponse)
 	owner := tokenOwner(r, req)
@@ -59,7 +60,7 @@ func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) renewToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RenewDelegationTokenRequest)
 	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
@@ -75,7 +76,7 @@ func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) expireToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) expireToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ExpireDelegationTokenRequest)
 	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
@@ -91,17 +92,17 @@ func (a *ControllerAPI) expireToken(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *brokerAPI) describeTokens(r *Request, req *kmsg.DescribeDelegationTokenRequest) *kmsg.DescribeDelegationTokenResponse {
+func (a *brokerAPI) describeTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest) *kmsg.DescribeDelegationTokenResponse {
 	return describedTokens(r, req, a.image(), a.Config.String("delegation.token.secret.key"))
 }
 
-func (a *ControllerAPI) describeTokens(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error) {
 	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(), a.node.Config.String("delegation.token.secret.key")), nil
 }
 
 // describedTokens lists the tokens of the named owners, or of all: those that the client owns or may renew, and those that
 // it is allowed to describe, by the token or by its owner.
-func describedTokens(r *Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
+func describedTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeDelegationTokenResponse)
 	switch {
 	case !allowsTokens(r):

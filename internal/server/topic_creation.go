@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -57,7 +58,7 @@ func (t *topicCreation) stop() {
 
 // forClient creates topics on behalf of a client, with its rights. Partitions and
 // factor are the controller's defaults, unless this broker was given its own.
-func (t *topicCreation) forClient(r *Request, names []string) {
+func (t *topicCreation) forClient(r *network.Request, names []string) {
 	topics := make([]kmsg.CreateTopicsRequestTopic, 0, len(names))
 	for _, name := range names {
 		topic := kmsg.NewCreateTopicsRequestTopic()

@@ -9,13 +9,14 @@ import (
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // describeTopicPartitions describes topics in pages (KIP-966): in the order of their names, until the page holds
 // as many partitions as the client, or max.request.partition.size.limit, allows. The answer's cursor is where the
 // next page starts.
-func (a *brokerAPI) describeTopicPartitions(r *Request, req *kmsg.DescribeTopicPartitionsRequest) *kmsg.DescribeTopicPartitionsResponse {
+func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.DescribeTopicPartitionsRequest) *kmsg.DescribeTopicPartitionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTopicPartitionsResponse)
 	image := a.image()
 	all := len(req.Topics) == 0

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/security"
@@ -30,12 +31,12 @@ const (
 )
 
 // authorizeTransactionalID asks whether the request's principal may do op on a transactional id.
-func authorizeTransactionalID(r *Request, op security.Operation, id string) bool {
+func authorizeTransactionalID(r *network.Request, op security.Operation, id string) bool {
 	return r.Authorize(op, security.Resource{Type: security.TransactionalID, Name: id})
 }
 
 // txnClient identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
-func txnClient(r *Request) txn.Client {
+func txnClient(r *network.Request) txn.Client {
 	return txn.Client{ID: fmt.Sprintf("%.255s", r.ClientID), Host: hostText(r.ClientAddr)}
 }
 
@@ -63,7 +64,7 @@ func transactionErrorBefore(version int16, code int16) int16 {
 // initTransactional gives a transactional producer its id and epoch, and fences the one before.
 //
 // v3 a producer that knows its id asks for a new epoch (KIP-360). v4 PRODUCER_FENCED.
-func (a *brokerAPI) initTransactional(r *Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
+func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
 	if !authorizeTransactionalID(r, security.Write, *req.TransactionalID) {
@@ -97,7 +98,7 @@ func unanswered(err error) error {
 // addPartitionsToTxn makes partitions part of transactions.
 //
 // v2 PRODUCER_FENCED. v3 flexible. v4 several transactions, verification alone, for brokers (KIP-890).
-func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
+func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
 		if !authorizeCluster(r, security.ClusterAction) {
@@ -138,7 +139,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnR
 }
 
 // addToTransaction answers for one transaction. Nothing is added when anything is wrong with any of the partitions.
-func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
+func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
 	client := version < addPartitionsByBrokers
 	out := make([]kmsg.AddPartitionsToTxnResponseTopic, len(topics))
 	each := func(code func(topic string, partition int32) int16) {
@@ -190,7 +191,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 	return out
 }
 
-func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
+func (a *brokerAPI) mayAdd(r *network.Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
 	if client && (internalTopics[topic] || !authorizeTopic(r, security.Write, topic)) {
 		return kerr.TopicAuthorizationFailed
 	}
@@ -203,7 +204,7 @@ func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic
 // addOffsetsToTxn makes the offsets of a group part of a transaction.
 //
 // v2 PRODUCER_FENCED. v3 flexible.
-func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
+func (a *brokerAPI) addOffsetsToTxn(r *network.Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
 	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
@@ -233,7 +234,7 @@ func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest
 // endTxn commits or aborts a transaction.
 //
 // v2 PRODUCER_FENCED. v3 flexible. v5 a new epoch for the next transaction (KIP-890).
-func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
+func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
 	resp := req.ResponseKind().(*kmsg.EndTxnResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
 	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
@@ -269,7 +270,7 @@ const txnOffsetsByID = 6
 //
 // v2 leader epoch. v3 members of groups, flexible. v4 TRANSACTION_ABORTABLE. v5 the broker adds the
 // offsets to the transaction (KIP-890). v6 topic ids.
-func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
+func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
 	image := a.image()
 	var whole error
 	switch {
@@ -327,7 +328,7 @@ func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest
 }
 
 // commitInTransaction commits what passed the checks; the results are flat, in order.
-func (a *brokerAPI) commitInTransaction(r *Request, req *kmsg.TxnOffsetCommitRequest) []error {
+func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) []error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Groups.TxnOffsetCommit(ctx, req, func(ctx context.Context, partition int32, add bool) error {
@@ -372,14 +373,14 @@ const (
 )
 
 // describeTransactions shows transactional ids (KIP-664).
-func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
+func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range req.TransactionalIDs {
 		out := kmsg.NewDescribeTransactionsResponseTransactionState()
 		out.TransactionalID, out.ProducerID, out.ProducerEpoch, out.StartTimestamp = id, -1, -1, -1
 		out.Topics = []kmsg.DescribeTransactionsResponseTransactionStateTopic{}
 		a.describeTransaction(r, id, &out)
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.TransactionStates = append(resp.TransactionStates, out)
@@ -387,7 +388,7 @@ func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransacti
 	return resp
 }
 
-func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
+func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
 	if !authorizeTransactionalID(r, security.Describe, id) {
 		out.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return
@@ -424,7 +425,7 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 // listTransactions lists the transactional ids that this broker coordinates (KIP-664).
 //
 // v1 by duration. v2 by a pattern of the id.
-func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
+func (a *brokerAPI) listTransactions(r *network.Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	resp.UnknownStateFilters, resp.TransactionStates = []string{}, []kmsg.ListTransactionsResponseTransactionState{}
 	slices.Sort(req.ProducerIDFilters)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -24,7 +25,7 @@ type markedPartition struct {
 // administrators who abort a transaction that hangs.
 //
 // v1 flexible. v2 says which version of transactions the marker is of (KIP-1228).
-func (a *brokerAPI) writeTxnMarkers(r *Request, req *kmsg.WriteTxnMarkersRequest) *kmsg.WriteTxnMarkersResponse {
+func (a *brokerAPI) writeTxnMarkers(r *network.Request, req *kmsg.WriteTxnMarkersRequest) *kmsg.WriteTxnMarkersResponse {
 	w := markerWriter{
 		write: func(markers []coordinator.Marker) [][]error { return a.Txn.AppendMarkers(r.Context(), markers) },
 		codes: map[markedPartition]int16{}, waiting: map[markedPartition]bool{},

@@ -25,7 +25,7 @@ log-stable-too-early        ./test/sim
 txn-completes-early         ./test/sim
 group-stranger-commits      ./test/sim
 log-marker-keeps-guard      ./test/sim
-server-produce-overtakes    ./internal/server
+server-produce-overtakes    ./internal/network
 log-cuts-under-readers      ./internal/log
 log-lazy-largest            ./internal/log
 record-deltas-unchecked     ./internal/record

@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -28,9 +28,9 @@ func describing(h Handler) Handler {
 			r.builders, r.responseSize = builders, 0
 			resp := handle(r)
 			if r.responseSize == 0 && resp.msg != nil {
-				r.reserve(resp.msg)
+				r.Reserve(resp.msg)
 			}
-			r.leaveBuilders()
+			r.LeaveBuilders()
 			if r.responseSize <= max(r.reserved, responseAllowance) {
 				resp.size = r.responseSize
 				return resp
@@ -38,7 +38,7 @@ func describing(h Handler) Handler {
 			if most := c.srv.opts.MaxResponse; r.responseSize > most {
 				return CloseConnection(&TooCostlyError{Key: r.Key, Size: r.Size, Cost: r.responseSize, Max: most})
 			}
-			if err := r.awaitSending(r.responseClass()); err != nil {
+			if err := r.AwaitSending(r.responseClass()); err != nil {
 				return CloseConnection(err)
 			}
 		}
@@ -46,21 +46,21 @@ func describing(h Handler) Handler {
 	return h
 }
 
-// leaveBuilders lets another request of the API build its response. A handler calls it before a long wait.
-func (r *Request) leaveBuilders() {
+// LeaveBuilders lets another request of the API build its response. A handler calls it before a long wait.
+func (r *Request) LeaveBuilders() {
 	if r.builders != nil {
 		<-r.builders
 		r.builders = nil
 	}
 }
 
-// reserve charges the element of a response that part points to. If it returns false, the handler must return; its
+// Reserve charges the element of a response that part points to. If it returns false, the handler must return; its
 // response is discarded. Handlers that describe each entry of the request call it for every element, since entries can
 // repeat. The response of a handler that never calls it is charged as a whole.
-func (r *Request) reserve(part any) bool {
-	r.responseSize += sizeOf(part)
+func (r *Request) Reserve(part any) bool {
+	r.responseSize += SizeOf(part)
 	return r.responseSize <= max(r.reserved, responseAllowance) ||
-		r.responseSize <= r.conn.srv.opts.MaxResponse && r.trySending(r.responseClass())
+		r.responseSize <= r.conn.srv.opts.MaxResponse && r.TrySending(r.responseClass())
 }
 
 // responseClass returns the upper bound of the size class of the response being built.
@@ -74,8 +74,8 @@ func (r *Request) responseClass() int64 {
 	return r.conn.srv.opts.MaxResponse
 }
 
-// trySending reserves n bytes in total for the response if that needs no waiting.
-func (r *Request) trySending(n int64) bool {
+// TrySending reserves n bytes in total for the response if that needs no waiting.
+func (r *Request) TrySending(n int64) bool {
 	if n <= max(r.reserved, responseAllowance) {
 		return true
 	}
@@ -89,9 +89,9 @@ func (r *Request) trySending(n int64) bool {
 	return true
 }
 
-// awaitSending reserves n bytes in total for the response. It fails if the connection ends first.
-func (r *Request) awaitSending(n int64) error {
-	if r.trySending(n) {
+// AwaitSending reserves n bytes in total for the response. It fails if the connection ends first.
+func (r *Request) AwaitSending(n int64) error {
+	if r.TrySending(n) {
 		return nil
 	}
 	r.sending, r.reserved = r.budgets.sending.grant(n), n

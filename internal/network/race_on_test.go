@@ -1,6 +1,6 @@
 //go:build race
 
-package server
+package network
 
 // underRace is set where the race detector makes allocations larger than they are.
 const underRace = true

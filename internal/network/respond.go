@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -40,9 +40,9 @@ func (c *conn) write(r *Request) error {
 func (c *conn) writeMessage(r *Request) error {
 	size := r.resp.size
 	if size == 0 {
-		size = sizeOf(r.resp.msg)
+		size = SizeOf(r.resp.msg)
 	}
-	if err := r.awaitSending(size); err != nil {
+	if err := r.AwaitSending(size); err != nil {
 		return err
 	}
 	c.collectBefore(size, r.sending)
@@ -50,7 +50,7 @@ func (c *conn) writeMessage(r *Request) error {
 	defer buf.Release()
 	buf.B = appendAnswer(buf.B, r, r.resp.msg)
 	r.resp.msg = nil
-	r.releaseRequest()
+	r.ReleaseRequest()
 	r.sending.shrink(int64(cap(buf.B)))
 	defer c.enforceRate(r.sending, &c.bytesWritten, len(buf.B))()
 	return c.writeBytes(buf.B)
@@ -60,7 +60,7 @@ func (c *conn) writeMessage(r *Request) error {
 func (c *conn) writeSegments(r *Request) error {
 	frame := r.resp.segments
 	defer frame.Release()
-	r.releaseRequest()
+	r.ReleaseRequest()
 	defer c.enforceRate(r.sending, &c.bytesWritten, frame.Total)()
 	for _, s := range frame.List {
 		var err error

@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -209,6 +209,6 @@ func (c *conn) decodeFrame(r *Request) error {
 	if err := c.decode(r, rest); err != nil || r.Msg == nil || r.Key == wire.KeyQuorumPeer {
 		return err
 	}
-	defer r.releaseAdmission()
-	return r.hold(handlingCost(r), false)
+	defer r.ReleaseAdmission()
+	return r.Hold(handlingCost(r), false)
 }

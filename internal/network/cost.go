@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"fmt"
@@ -34,8 +34,8 @@ const (
 const (
 	emptyProduceCost = 100 << 10                       // the partitions without records that a Produce request may name
 	quorumPeerCost   = wire.MaxQuorumPeerMessages * 32 // the slices of a QuorumPeer request
-	requestCost      = 1 << 10                         // any request in progress
-	partitionCost    = 512                             // a partition of a Produce or Fetch request in progress
+	RequestCost      = 1 << 10                         // any request in progress
+	PartitionCost    = 512                             // a partition of a Produce or Fetch request in progress
 	elementCost      = 256                             // a handler's copies of an array element, and its result
 	heavyElementCost = 4 << 10                         // an element with a goroutine, or with a topic's configuration
 	tagMapCost       = 400                             // kmsg's map of unknown tagged fields
@@ -77,7 +77,7 @@ func decodeCost(key int16, size int, requestMemory int64) (int64, error) {
 func handlingCost(r *Request) int64 {
 	var f footprint
 	f.add(reflect.ValueOf(r.Msg))
-	cost := requestCost + int64(wire.BufferSize(r.Size)+len(r.ClientID)) + f.bytes + f.elements*elementCost
+	cost := RequestCost + int64(wire.BufferSize(r.Size)+len(r.ClientID)) + f.bytes + f.elements*elementCost
 	switch req := r.Msg.(type) {
 	case *kmsg.CreateTopicsRequest:
 		cost += int64(min(len(req.Topics), controller.MaxRecordsPerRequest/2)) * heavyElementCost
@@ -89,9 +89,9 @@ func handlingCost(r *Request) int64 {
 	return cost
 }
 
-// sizeOf returns the bytes of memory reachable from a pointer to a message or to a part of one. Shared data counts once
+// SizeOf returns the bytes of memory reachable from a pointer to a message or to a part of one. Shared data counts once
 // for each reference, so the result is also an upper estimate of the encoded size.
-func sizeOf(message any) int64 {
+func SizeOf(message any) int64 {
 	var f footprint
 	f.add(reflect.ValueOf(message))
 	return f.bytes

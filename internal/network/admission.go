@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -79,8 +79,8 @@ func (c *conn) budgetsFor(key int16) *budgets {
 	return t.clients
 }
 
-// fromBroker reports whether the request comes from a verified broker of this cluster.
-func (r *Request) fromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
+// FromBroker reports whether the request comes from a verified broker of this cluster.
+func (r *Request) FromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
 
 // Administrative reports whether the request arrived on a controller listener and is not control-plane traffic.
 func (r *Request) Administrative() bool { return r.budgets == r.conn.srv.traffic.admin }
@@ -100,12 +100,12 @@ func (c *conn) checkPeer() error {
 	return nil
 }
 
-// hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
+// Hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
 // request can wait for anything. If the memory is needed for other requests, a long poll's context ends, and another
 // txnClient request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
-func (r *Request) hold(n int64, longPoll bool) error {
+func (r *Request) Hold(n int64, longPoll bool) error {
 	c := r.conn
-	if r.fromBroker() {
+	if r.FromBroker() {
 		return nil
 	}
 	if c.allowanceUsed.Add(n) <= requestAllowance {
@@ -134,15 +134,15 @@ func (r *Request) hold(n int64, longPoll bool) error {
 // ShrinkHold reduces the memory charged by Hold to n bytes.
 func (r *Request) ShrinkHold(n int64) { r.handling.shrink(n) }
 
-// releaseAdmission returns the memory under which the request was received and decoded.
-func (r *Request) releaseAdmission() {
+// ReleaseAdmission returns the memory under which the request was received and decoded.
+func (r *Request) ReleaseAdmission() {
 	r.receiving.release()
 	r.admitted.release()
 	r.receiving, r.admitted = nil, nil
 }
 
-// releaseRequest drops the request's frame and message, and returns all memory except that of the response.
-func (r *Request) releaseRequest() {
+// ReleaseRequest drops the request's frame and message, and returns all memory except that of the response.
+func (r *Request) ReleaseRequest() {
 	r.ReleaseBody()
 	r.Msg, r.Produce, r.Fetch = nil, nil, nil
 	r.handling.release()

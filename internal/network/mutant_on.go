@@ -1,6 +1,6 @@
 //go:build mutants
 
-package server
+package network
 
 import "os"
 

@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -130,7 +130,7 @@ func (r *Request) Unwrap(
 // ReleaseBody gives the bytes of the request back before its answer is due: a Produce request that
 // waits for replication needs its records no more. Produce's records must not be touched afterwards.
 func (r *Request) ReleaseBody() {
-	defer r.releaseAdmission()
+	defer r.ReleaseAdmission()
 	if r.body == nil {
 		return
 	}
@@ -145,8 +145,8 @@ func (r *Request) ReleaseBody() {
 
 // done releases everything that the request holds.
 func (r *Request) done() {
-	r.releaseRequest()
-	r.leaveBuilders()
+	r.ReleaseRequest()
+	r.LeaveBuilders()
 	r.sending.release()
 	if r.cancel != nil {
 		r.cancel()

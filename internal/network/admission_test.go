@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -160,7 +160,7 @@ func TestAmplifiedResponseIsBounded(t *testing.T) {
 		resp := kmsg.NewPtrMetadataResponse()
 		for range r.Msg.(*kmsg.MetadataRequest).Topics {
 			topic := kmsg.MetadataResponseTopic{Topic: &name}
-			if !r.reserve(&topic) {
+			if !r.Reserve(&topic) {
 				break
 			}
 			resp.Topics = append(resp.Topics, topic)

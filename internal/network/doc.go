@@ -1,0 +1,2 @@
+// Package network implements listeners, connections, memory budgets and request dispatch.
+package network
