@@ -81,7 +81,7 @@ type Result struct {
 func failed(err *Error) Result { return Result{Err: err} }
 
 // MaxRecordsPerRequest bounds the records of one user request.
-const MaxRecordsPerRequest = 10000
+const MaxRecordsPerRequest = kafka.MaxRecordsPerRequest
 
 // New makes a controller of an empty cluster. Load a snapshot and the log by Replay and CommittedTo.
 func New(opt Options) *Controller {

@@ -52,3 +52,6 @@ func ValidTopicName(name string) string {
 	}
 	return ""
 }
+
+// MaxRecordsPerRequest limits the metadata records that one administrative request may generate, as in Kafka.
+const MaxRecordsPerRequest = 10000

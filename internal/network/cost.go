@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -80,7 +80,7 @@ func handlingCost(r *Request) int64 {
 	cost := RequestCost + int64(wire.BufferSize(r.Size)+len(r.ClientID)) + f.bytes + f.elements*elementCost
 	switch req := r.Msg.(type) {
 	case *kmsg.CreateTopicsRequest:
-		cost += int64(min(len(req.Topics), controller.MaxRecordsPerRequest/2)) * heavyElementCost
+		cost += int64(min(len(req.Topics), kafka.MaxRecordsPerRequest/2)) * heavyElementCost
 	case *kmsg.AddPartitionsToTxnRequest:
 		cost += int64(len(req.Transactions)) * heavyElementCost
 	case *kmsg.EnvelopeRequest:
