@@ -18,9 +18,9 @@ import (
 // rawNode is a whole node in this process and one plain connection to it, whose own side allocates nothing: what is
 // counted is the node's.
 type rawNode struct {
-	tb     testing.TB
-	nc     net.Conn
-	answer []byte
+	tb       testing.TB
+	nc       net.Conn
+	response []byte
 }
 
 func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
@@ -52,9 +52,9 @@ func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() { nc.Close() })
-	r := &rawNode{tb: tb, nc: nc, answer: make([]byte, 4<<20)}
+	r := &rawNode{tb: tb, nc: nc, response: make([]byte, 4<<20)}
 	first := produceFrame(tb, topic, partitions, 1, record.None)
-	for deadline := time.Now().Add(10 * time.Second); r.code(topic, r.ask(first)) == kerr.UnknownTopicOrPartition.Code; {
+	for deadline := time.Now().Add(10 * time.Second); r.code(topic, r.request(first)) == kerr.UnknownTopicOrPartition.Code; {
 		if time.Now().After(deadline) {
 			tb.Fatal("the topic does not appear")
 		}
@@ -62,15 +62,15 @@ func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
 	return r
 }
 
-// ask sends a frame and returns the answer's, without its size; it is valid until the next.
-func (r *rawNode) ask(frame []byte) []byte {
+// request sends a frame and returns the answer's, without its size; it is valid until the next.
+func (r *rawNode) request(frame []byte) []byte {
 	if _, err := r.nc.Write(frame); err != nil {
 		r.tb.Fatal(err)
 	}
-	if _, err := io.ReadFull(r.nc, r.answer[:4]); err != nil {
+	if _, err := io.ReadFull(r.nc, r.response[:4]); err != nil {
 		r.tb.Fatal(err)
 	}
-	b := r.answer[:binary.BigEndian.Uint32(r.answer)]
+	b := r.response[:binary.BigEndian.Uint32(r.response)]
 	if _, err := io.ReadFull(r.nc, b); err != nil {
 		r.tb.Fatal(err)
 	}
@@ -113,12 +113,12 @@ func fetchFrame(topic string, maxBytes int32) []byte {
 }
 
 // code is the first error code of an answer to produceFrame: after correlation id, tags, topics, name and partitions.
-func (r *rawNode) code(topic string, answer []byte) int16 {
-	return int16(binary.BigEndian.Uint16(answer[4+1+1+1+len(topic)+1+4:]))
+func (r *rawNode) code(topic string, response []byte) int16 {
+	return int16(binary.BigEndian.Uint16(response[4+1+1+1+len(topic)+1+4:]))
 }
 
-func (r *rawNode) produced(topic string, answer []byte) {
-	if code := r.code(topic, answer); code != 0 {
+func (r *rawNode) produced(topic string, response []byte) {
+	if code := r.code(topic, response); code != 0 {
 		r.tb.Fatalf("produce: %v", kerr.ErrorForCode(code))
 	}
 }
@@ -138,7 +138,7 @@ func TestProduceAllocatesNothingPerRecord(t *testing.T) {
 		var allocs []float64
 		for _, records := range []int{1, 100, 10_000} {
 			frame := produceFrame(t, topic, 1, records, codec)
-			n := testing.AllocsPerRun(100, func() { r.produced(topic, r.ask(frame)) })
+			n := testing.AllocsPerRun(100, func() { r.produced(topic, r.request(frame)) })
 			t.Logf("codec %d, %d records: %.0f allocations", codec, records, n)
 			allocs = append(allocs, n)
 		}
@@ -156,13 +156,13 @@ func TestFetchAllocatesNothingPerRecord(t *testing.T) {
 	const topic = "t"
 	r := startRaw(t, topic, 1)
 	for range 20 {
-		r.produced(topic, r.ask(produceFrame(t, topic, 1, 1000, record.None)))
+		r.produced(topic, r.request(produceFrame(t, topic, 1, 1000, record.None)))
 	}
 	var allocs []float64
 	for _, maxBytes := range []int32{1, wire.SendfileThreshold - 1, 1 << 20} {
 		frame := fetchFrame(topic, maxBytes)
 		got := 0
-		n := testing.AllocsPerRun(100, func() { got = len(r.ask(frame)) })
+		n := testing.AllocsPerRun(100, func() { got = len(r.request(frame)) })
 		t.Logf("%d bytes: %.0f allocations", got, n)
 		allocs = append(allocs, n)
 	}
@@ -184,7 +184,7 @@ func BenchmarkProduce(b *testing.B) {
 			b.ReportAllocs()
 			b.SetBytes(int64(len(frame)))
 			for b.Loop() {
-				r.produced(topic, r.ask(frame))
+				r.produced(topic, r.request(frame))
 			}
 		})
 	}
@@ -196,13 +196,13 @@ func BenchmarkFetch(b *testing.B) {
 			const topic = "t"
 			r := startRaw(b, topic, 1)
 			for range 20 {
-				r.produced(topic, r.ask(produceFrame(b, topic, 1, 1000, record.None)))
+				r.produced(topic, r.request(produceFrame(b, topic, 1, 1000, record.None)))
 			}
 			frame := fetchFrame(topic, maxBytes)
 			b.ReportAllocs()
-			b.SetBytes(int64(len(r.ask(frame))))
+			b.SetBytes(int64(len(r.request(frame))))
 			for b.Loop() {
-				r.ask(frame)
+				r.request(frame)
 			}
 		})
 	}

@@ -3,136 +3,25 @@ package cli
 import (
 	"context"
 	"crypto/tls"
-	"errors"
-	"fmt"
 	"net"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// requestTimeout bounds one command's talk with the cluster where the command
-// itself has no reason to wait longer.
-const requestTimeout = 15 * time.Second
-
-// dialer remembers which addresses could not be reached, so that the error can
-// say whether the bootstrap address is wrong or the broker handed out an address
-// that this machine cannot reach: the commonest trouble with Kafka clients.
-type dialer struct {
-	bootstrap []string
-	mu        sync.Mutex
-	reached   map[string]bool
-	failed    map[string]error
-	tries     map[string]int // in vain, at addresses that never answered
-	giveUp    context.CancelFunc
-}
-
-// hopeless is how many times in vain an address is tried that a broker handed out and
-// that never answered. One that did may only be restarting, and is tried for longer.
-const hopeless = 3
-
-// guard ends the context when it becomes clear that an address cannot be reached.
-func (d *dialer) guard(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(ctx)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.giveUp = cancel
-	return ctx, cancel
-}
-
-// connectTimeout bounds the TCP handshake, so that a host which drops packets leaves time to try the other brokers.
-const connectTimeout = 2 * time.Second
-
-// dialPromptly connects within connectTimeout, not counting name resolution.
-func dialPromptly(ctx context.Context, network, addr string) (net.Conn, error) {
-	limited, cancel := context.WithCancel(ctx)
-	defer cancel()
-	timer := time.AfterFunc(requestTimeout, cancel)
-	defer timer.Stop()
-	direct := net.Dialer{Control: func(string, string, syscall.RawConn) error {
-		timer.Reset(connectTimeout)
-		return nil
-	}}
-	conn, err := direct.DialContext(limited, network, addr)
-	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		err = &net.OpError{Op: "dial", Net: network, Err: syscall.ETIMEDOUT} // the client would not retry a context's error
-	}
-	return conn, err
-}
-
-func (d *dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	conn, err := dialPromptly(ctx, network, addr)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if err != nil {
-		d.failed[addr] = err
-		if d.tries[addr]++; d.tries[addr] >= hopeless && !d.reached[addr] && !slices.Contains(d.bootstrap, addr) && d.giveUp != nil {
-			d.giveUp()
-		}
-	} else {
-		d.reached[addr] = true
-		delete(d.failed, addr)
-	}
-	return conn, err
-}
-
-// explain adds to err what is known of unreachable addresses and what to do.
-func (d *dialer) explain(err error) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	bootstrapped := slices.ContainsFunc(d.bootstrap, func(addr string) bool { return d.reached[addr] })
-	for addr, cause := range d.failed {
-		switch {
-		case slices.Contains(d.bootstrap, addr) && !bootstrapped:
-			return fmt.Errorf("no broker answers at %s (%s): is it running there? start one with `stele serve`, or name another with --bootstrap-server", strings.Join(d.bootstrap, ","), plainCause(cause))
-		case !slices.Contains(d.bootstrap, addr) && errors.Is(cause, syscall.ECONNREFUSED):
-			// A broker that is down looks so too, and is the commoner case once there are several.
-			return fmt.Errorf("the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach", strings.Join(d.bootstrap, ","), addr, plainCause(cause))
-		case !slices.Contains(d.bootstrap, addr):
-			return fmt.Errorf("the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach", strings.Join(d.bootstrap, ","), addr, plainCause(cause))
-		}
-	}
-	var closed *kgo.ErrFirstReadEOF
-	switch {
-	case strings.Contains(err.Error(), "invalid large response size"), strings.Contains(err.Error(), "invalid negative response size"):
-		return fmt.Errorf("what answers at %s does not speak Kafka's protocol: name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default", strings.Join(d.bootstrap, ","))
-	case strings.Contains(err.Error(), "controller broker is not available"):
-		return fmt.Errorf("%w: no controller is active; a majority of the voters must run, and /readyz and the log of each say what they wait for", err)
-	case errors.As(err, &closed):
-		return fmt.Errorf("%s closed the connection at the first request: it may be no listener for clients (a controller's, for one), or want TLS or SASL", strings.Join(d.bootstrap, ","))
-	}
-	return err
-}
-
-func plainCause(err error) string {
-	switch {
-	case errors.Is(err, syscall.ECONNREFUSED):
-		return "connection refused"
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return "no answer in time"
-	}
-	var dns *net.DNSError
-	if errors.As(err, &dns) {
-		return "no such host: " + dns.Name
-	}
-	return err.Error()
-}
-
 // connect makes a client for one command. Options come after the shared ones.
-func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt) (*kgo.Client, *dialer, error) {
+func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt) (*kgo.Client, *admin.Dialer, error) {
 	bootstrap, shared, err := e.clientConfig(cmdFlags.Changed("bootstrap-server"))
 	if err != nil {
 		return nil, nil, err
@@ -145,8 +34,8 @@ func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo
 			return nil, nil, usagef("--bootstrap-server %s: write host:port, such as 127.0.0.1:9092", addr)
 		}
 	}
-	d := &dialer{bootstrap: bootstrap, reached: map[string]bool{}, failed: map[string]error{}, tries: map[string]int{}}
-	shared = append(shared, kgo.SeedBrokers(bootstrap...), kgo.Dialer(d.dial), kgo.RetryTimeout(requestTimeout), kgo.MetadataMinAge(20*time.Millisecond))
+	d := admin.NewDialer(bootstrap)
+	shared = append(shared, kgo.SeedBrokers(bootstrap...), kgo.Dialer(d.Dial), kgo.RetryTimeout(admin.RequestTimeout), kgo.MetadataMinAge(20*time.Millisecond))
 	client, err := kgo.NewClient(append(shared, options...)...)
 	if err != nil {
 		return nil, nil, usageError{err}
@@ -155,13 +44,13 @@ func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo
 }
 
 // consumerOptions are the shared settings as the consumer package takes them.
-func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consumer.Options, *dialer, error) {
+func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consumer.Options, *admin.Dialer, error) {
 	client, d, err := e.connect(cmdFlags)
 	if err != nil {
 		return consumer.Options{}, nil, err
 	}
 	defer client.Close()
-	o := consumer.Options{BootstrapServers: d.bootstrap, RetryBackoff: 20 * time.Millisecond}
+	o := consumer.Options{BootstrapServers: d.Bootstrap, RetryBackoff: 20 * time.Millisecond}
 	o.ClientID, _ = client.OptValue(kgo.ClientID).(string)
 	o.ClientRack, _ = client.OptValue(kgo.Rack).(string)
 	o.RequestTimeout, _ = client.OptValue(kgo.RequestTimeoutOverhead).(time.Duration)
@@ -218,7 +107,7 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 }
 
 // admin runs work with an administrative client, and explains its error.
-func (e *env) admin(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error) error {
+func (e *env) withAdmin(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error) error {
 	return e.withClient(ctx, flags, func(ctx context.Context, client *kgo.Client) error {
 		return work(ctx, kadm.NewClient(client))
 	})
@@ -231,83 +120,42 @@ func (e *env) withClient(ctx context.Context, flags interface{ Changed(string) b
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := d.guard(ctx)
+	ctx, cancel := d.CancelWhenUnreachable(ctx)
 	defer cancel()
-	ctx, stop := context.WithTimeout(ctx, 2*requestTimeout)
+	ctx, stop := context.WithTimeout(ctx, 2*admin.RequestTimeout)
 	defer stop()
 	if err := work(ctx, client); err != nil {
-		return d.explain(err)
+		return d.Explain(err)
 	}
 	return nil
 }
 
-// advice turns the protocol's errors into what to do about them.
-var advice = map[*kerr.Error]string{
-	kerr.DuplicateVoter:            "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
-	kerr.TopicAlreadyExists:        "choose another name, or `stele topic alter` to change it",
-	kerr.UnknownTopicOrPartition:   "no such topic; `stele topic list` shows those that exist",
-	kerr.InvalidTopicException:     "use letters, digits, dot, dash and underscore, at most 249 of them",
-	kerr.InvalidReplicationFactor:  "there are fewer brokers than replicas asked for; `stele cluster describe` lists them",
-	kerr.InvalidPartitions:         "the number of partitions must be positive, and can only grow",
-	kerr.NonEmptyGroup:             "the group has members; stop its consumers first",
-	kerr.GroupIDNotFound:           "no such group; `stele group list` shows those that exist",
-	kerr.InvalidConfig:             "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
-	kerr.MessageTooLarge:           "the topic's max.message.bytes is lower; `stele config get --topic TOPIC max.message.bytes` shows it",
-	kerr.TopicDeletionDisabled:     "the broker runs with delete.topic.enable=false",
-	kerr.NotLeaderForPartition:     "leadership just moved; try again",
-	kerr.BrokerIDNotRegistered:     "no such broker; `stele cluster describe` lists them",
-	kerr.MismatchedEndpointType:    "a controller listens there; name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default",
-	kerr.CoordinatorNotAvailable:   "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
-	kerr.CoordinatorLoadInProgress: "the coordinator is loading; try again",
-	kerr.TransactionalIDNotFound:   "no such transactional id; `stele txn list` shows those that exist",
+// withRequestTimeout runs f with a client of the cluster, for no longer than a request may take.
+func (e *env) withRequestTimeout(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
+	client, d, err := e.connect(cmd.Flags())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(cmd.Context(), admin.RequestTimeout)
+	defer cancel()
+	if err := f(ctx, client); err != nil {
+		return d.Explain(err)
+	}
+	return nil
 }
 
-// failed says what failed, on what, and what to do.
-func failed(what string, err error, message ...string) error {
-	detail := ""
-	for _, m := range message {
-		if m != "" {
-			detail = " (" + m + ")"
-		}
+// withFailFastClient runs f, which describes something by parts, with a client that soon tries another broker when one does not answer.
+func (e *env) withFailFastClient(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
+	client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
+	if err != nil {
+		return err
 	}
-	var protocol *kerr.Error
-	if errors.As(err, &protocol) {
-		if strings.HasPrefix(detail, " ("+protocol.Message+":") {
-			detail = "" // the broker only repeats the name of its error
-		}
-		if todo := advice[protocol]; todo != "" {
-			return fmt.Errorf("%s: %s%s: %s", what, protocol.Message, detail, todo)
-		}
-		if detail != "" {
-			return fmt.Errorf("%s: %s%s", what, protocol.Message, detail) // says more than the error's description, which guesses
-		}
-		return fmt.Errorf("%s: %s: %s", what, protocol.Message, protocol.Description)
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(cmd.Context(), 2*admin.RequestTimeout)
+	defer cancel()
+	if err := f(ctx, client); err != nil {
+		return d.Explain(err)
 	}
-	return fmt.Errorf("%s: %w%s", what, err, detail)
-}
-
-func isAlreadyThere(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
-func isNotThere(err error) bool     { return errors.Is(err, kerr.UnknownTopicOrPartition) }
-
-// electionPatience is how long a leader that was just elected may take to know its high watermark.
-const electionPatience = 5 * time.Second
-
-// settledOffsets asks for offsets, and again while all that is wrong is a leader that was just elected.
-func settledOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (kadm.ListedOffsets, error) {
-	deadline := time.Now().Add(electionPatience)
-	for {
-		listed, err := list(ctx, topics...)
-		settling := false
-		listed.Each(func(o kadm.ListedOffset) {
-			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) || errors.Is(o.Err, kerr.NotLeaderForPartition)
-		})
-		if !settling || time.Now().After(deadline) {
-			return listed, err
-		}
-		select {
-		case <-ctx.Done():
-			return listed, ctx.Err()
-		case <-time.After(50 * time.Millisecond):
-		}
-	}
+	return nil
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// ask sends one request to a listener of a node, in its newest version or the one that it has been given.
-func ask[T kmsg.Response](t *testing.T, n *node, listener string, req kmsg.Request) T {
+// request sends one request to a listener of a node, in its newest version or the one that it has been given.
+func request[T kmsg.Response](t *testing.T, n *node, listener string, req kmsg.Request) T {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -60,13 +60,13 @@ func TestE015_only_replica_away(t *testing.T) {
 	one.Topic, one.NumPartitions, one.ReplicationFactor = "only", -1, -1
 	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Partition: 0, Replicas: []int32{2}}}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := ask[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
+	if made := request[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
 	shown := func() kmsg.MetadataResponseTopicPartition {
 		req := kmsg.NewPtrMetadataRequest()
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("only")}}
-		resp := ask[*kmsg.MetadataResponse](t, tr.nodes[1], "PLAINTEXT", req)
+		resp := request[*kmsg.MetadataResponse](t, tr.nodes[1], "PLAINTEXT", req)
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
 			return kmsg.MetadataResponseTopicPartition{Leader: -2}
 		}
@@ -91,7 +91,7 @@ func TestE015_only_replica_away(t *testing.T) {
 func TestM056_voters(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
-	tr.apart = true
+	tr.separateRoles = true
 	tr.start(1, 2, 3)
 	tr.start(11)
 	leader := tr.leader()
@@ -115,7 +115,7 @@ func TestM056_voters(t *testing.T) {
 		one.Topic = "__cluster_metadata"
 		one.Partitions = append(one.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 		req.Topics = append(req.Topics, one)
-		return ask[*kmsg.DescribeQuorumResponse](t, tr.nodes[11], "PLAINTEXT", req)
+		return request[*kmsg.DescribeQuorumResponse](t, tr.nodes[11], "PLAINTEXT", req)
 	}
 	var voters []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	until(t, "three voters and an observer, none of whom lags far behind", func() bool {
@@ -151,11 +151,11 @@ func TestM056_voters(t *testing.T) {
 		{"remove nobody", remove("trio", 9, dir), 127},
 	} {
 		for where, n := range map[string]*node{"PLAINTEXT": tr.nodes[11], "CONTROLLER": tr.nodes[leader]} {
-			if got := voterCode(ask[kmsg.Response](t, n, where, c.req)); got != c.code {
+			if got := voterCode(request[kmsg.Response](t, n, where, c.req)); got != c.code {
 				t.Errorf("%s, at %s: code %d, want %d", c.what, where, got, c.code)
 			}
 		}
-		if got := voterCode(ask[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 && c.code != 104 {
+		if got := voterCode(request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 && c.code != 104 {
 			t.Errorf("%s, at a controller that does not lead: code %d", c.what, got)
 		}
 	}
@@ -168,7 +168,7 @@ func TestM056_voters(t *testing.T) {
 	envelope.RequestPrincipal = []byte{0, 0, 5, 'U', 's', 'e', 'r', 2, 'a', 0, 0}
 	envelope.ClientHostAddress = []byte{127, 0, 0, 1}
 	for node, code := range map[int]int16{leader: 0, follower: 41} {
-		if got := ask[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER", envelope); got.ErrorCode != code || (got.ResponseData == nil) != (code != 0) {
+		if got := request[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER", envelope); got.ErrorCode != code || (got.ResponseData == nil) != (code != 0) {
 			t.Errorf("envelope to controller %d: %+v, want %d", node, got, code)
 		}
 	}
@@ -192,7 +192,7 @@ func voterCode(resp kmsg.Response) int16 {
 func TestM025_active_controller_goes_away(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
-	tr.apart = true
+	tr.separateRoles = true
 	tr.start(1, 2, 3)
 	tr.start(11, 12)
 	brokers := []*node{tr.nodes[11], tr.nodes[12]}
@@ -297,7 +297,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 		one.Partition, one.Records = partition, large
 		topic.Topic, topic.Partitions = "t", append(topic.Partitions, one)
 		req.Topics = append(req.Topics, topic)
-		ask[*kmsg.ProduceResponse](t, n, "PLAINTEXT", atMost{req, 12})
+		request[*kmsg.ProduceResponse](t, n, "PLAINTEXT", atMost{req, 12})
 	}
 	until(t, "the registration has one directory", func() bool {
 		write(lost[0])
@@ -307,7 +307,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("t")}}
 	until(t, "clients see which replicas are offline", func() bool {
-		for _, p := range ask[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
+		for _, p := range request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
 			gone := slices.Contains(lost, p.Partition)
 			if gone != (p.Leader == -1) || gone != slices.Equal(p.OfflineReplicas, []int32{n.id}) {
 				return false
@@ -353,7 +353,7 @@ func silent(t *testing.T) string {
 func TestDescribedThoughOneHangs(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
-	tr.apart = true
+	tr.separateRoles = true
 	tr.start(1, 2, 3)
 	tr.start(11)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -375,7 +375,7 @@ func TestDescribedThoughOneHangs(t *testing.T) {
 	one.Topic, one.NumPartitions, one.ReplicationFactor = "t", -1, -1
 	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Partition: 0, Replicas: []int32{11}}, {Partition: 1, Replicas: []int32{12}}}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := ask[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
+	if made := request[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT", create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
 	until(t, "the topic is there", func() bool { return strings.Contains(stele(0, "topic", "list").out, "t ") })

@@ -7,9 +7,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 func newClusterFeatures(e *env) *cobra.Command {
@@ -39,18 +40,18 @@ func newFeaturesDescribe(e *env) *cobra.Command {
 		Example: "  stele cluster features describe",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.atCluster(cmd, func(ctx context.Context, client *kgo.Client) error {
-				view := clusterView{Features: []featureView{}}
-				if err := describeFeatures(ctx, client, &view); err != nil {
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				features, err := admin.DescribeFeatures(ctx, client)
+				if err != nil {
 					return err
 				}
-				return e.show(view.Features, featureTable(view.Features))
+				return e.show(features, featureTable(features))
 			})
 		},
 	}
 }
 
-func featureTable(features []featureView) table {
+func featureTable(features []admin.Feature) table {
 	t := table{header: []string{"FEATURE", "LEVEL", "SERVED"}}
 	for _, f := range features {
 		served := fmt.Sprintf("%d-%d", f.Min, f.Max)
@@ -92,17 +93,12 @@ is changed.`,
 				one.Feature, one.MaxVersionLevel, one.UpgradeType, one.AllowDowngrade = name, int16(n), kind, kind == downgradeFeatures
 				req.FeatureUpdates = append(req.FeatureUpdates, one)
 			}
-			return e.atCluster(cmd, func(ctx context.Context, client *kgo.Client) error {
-				resp, err := req.RequestWith(ctx, client)
-				text := ""
-				if err == nil {
-					err, text = kerr.ErrorForCode(resp.ErrorCode), textOf(resp.ErrorMessage)
-				}
-				if err != nil {
-					return failed(word+" "+strings.Join(args, " "), err, text)
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if err := admin.UpdateFeatures(ctx, client, req); err != nil {
+					return fmt.Errorf("%s: %w", strings.Join(args, " "), err)
 				}
 				if dryRun {
-					e.say("the change is valid; nothing was changed")
+					e.printLine("the change is valid; nothing was changed")
 					return nil
 				}
 				return e.done(word+"d", args...)

@@ -17,12 +17,12 @@ type completer = func(*cobra.Command, []string, string) ([]string, cobra.ShellCo
 // addCompletions lets the shell complete the names of topics and groups, as the cluster
 // has them at that moment.
 func (e *env) addCompletions(root *cobra.Command) {
-	topics := e.complete(func(ctx context.Context, admin *kadm.Client) ([]string, error) {
-		listed, err := admin.ListTopics(ctx)
+	topics := e.complete(func(ctx context.Context, adm *kadm.Client) ([]string, error) {
+		listed, err := adm.ListTopics(ctx)
 		return listed.Names(), err
 	})
-	groups := e.complete(func(ctx context.Context, admin *kadm.Client) ([]string, error) {
-		listed, err := admin.ListGroups(ctx)
+	groups := e.complete(func(ctx context.Context, adm *kadm.Client) ([]string, error) {
+		listed, err := adm.ListGroups(ctx)
 		return listed.Groups(), err
 	})
 	for path, complete := range map[string]completer{
@@ -61,8 +61,8 @@ func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error
 		ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 		defer cancel()
 		var found []string
-		err := e.admin(ctx, cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-			names, err := list(ctx, admin)
+		err := e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+			names, err := list(ctx, adm)
 			for _, name := range names {
 				if strings.HasPrefix(name, prefix) {
 					found = append(found, name)

@@ -2,39 +2,26 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/config"
 )
 
-// configTarget is whose configuration a command means.
-type configTarget struct {
-	topic          string
-	broker         int32
-	allBrokers     bool
-	brokerSelected bool
+func configTargetFlags(t *admin.ConfigTarget, cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&t.Topic, "topic", "t", "", "the configuration of this topic")
+	cmd.Flags().Int32Var(&t.Broker, "broker", -1, "the configuration of this broker")
+	cmd.Flags().BoolVar(&t.AllBrokers, "all-brokers", false, "the cluster-wide default of all brokers")
 }
 
-func (t *configTarget) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&t.topic, "topic", "t", "", "the configuration of this topic")
-	cmd.Flags().Int32Var(&t.broker, "broker", -1, "the configuration of this broker")
-	cmd.Flags().BoolVar(&t.allBrokers, "all-brokers", false, "the cluster-wide default of all brokers")
-}
-
-func (t *configTarget) check(cmd *cobra.Command) error {
-	t.brokerSelected = cmd.Flags().Changed("broker")
+func checkConfigTarget(t admin.ConfigTarget, cmd *cobra.Command) error {
 	chosen := 0
-	for _, set := range []bool{t.topic != "", t.brokerSelected, t.allBrokers} {
+	for _, set := range []bool{t.Topic != "", cmd.Flags().Changed("broker"), t.AllBrokers} {
 		if set {
 			chosen++
 		}
@@ -43,44 +30,6 @@ func (t *configTarget) check(cmd *cobra.Command) error {
 		return usagef("%s: name one of --topic, --broker, --all-brokers", shortPath(cmd))
 	}
 	return nil
-}
-
-func (t *configTarget) String() string {
-	switch {
-	case t.topic != "":
-		return "topic " + t.topic
-	case t.allBrokers:
-		return "all brokers"
-	}
-	return "broker " + strconv.Itoa(int(t.broker))
-}
-
-// command is how the settings of t are listed.
-func (t *configTarget) command() string {
-	switch {
-	case t.topic != "":
-		return "stele config get --topic " + t.topic
-	case t.allBrokers:
-		return "stele config get --all-brokers"
-	}
-	return "stele config get --broker " + strconv.Itoa(int(t.broker))
-}
-
-// failed says of a request that no broker could take why that is so.
-func (t *configTarget) failed(what string, err error) error {
-	what += " the configuration of " + t.String()
-	var protocol *kerr.Error
-	if t.brokerSelected && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
-		return fmt.Errorf("%s: there is no such broker; `stele cluster describe` lists them", what)
-	}
-	return failed(what, err)
-}
-
-func (t *configTarget) brokers() []int32 {
-	if t.allBrokers {
-		return nil
-	}
-	return []int32{t.broker}
 }
 
 func newConfig(e *env) *cobra.Command {
@@ -97,7 +46,7 @@ func newConfig(e *env) *cobra.Command {
 }
 
 func newConfigGet(e *env) *cobra.Command {
-	var target configTarget
+	var target admin.ConfigTarget
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "get [NAME...]",
@@ -106,11 +55,11 @@ func newConfigGet(e *env) *cobra.Command {
   stele config get --topic orders retention.ms
   stele config get --broker 1 --all --output json`,
 		RunE: func(cmd *cobra.Command, names []string) error {
-			if err := target.check(cmd); err != nil {
+			if err := checkConfigTarget(target, cmd); err != nil {
 				return err
 			}
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				entries, err := describeConfigs(ctx, admin, target)
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				entries, err := admin.DescribeConfigs(ctx, adm, target)
 				if err != nil {
 					return err
 				}
@@ -118,35 +67,13 @@ func newConfigGet(e *env) *cobra.Command {
 			})
 		},
 	}
-	target.flags(cmd)
+	configTargetFlags(&target, cmd)
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "show defaults too, not only what was set")
 	return cmd
 }
 
-func describeConfigs(ctx context.Context, admin *kadm.Client, target configTarget) ([]kadm.Config, error) {
-	var resources kadm.ResourceConfigs
-	var err error
-	if target.topic != "" {
-		resources, err = admin.DescribeTopicConfigs(ctx, target.topic)
-	} else {
-		resources, err = admin.DescribeBrokerConfigs(ctx, target.brokers()...)
-	}
-	if err != nil {
-		return nil, target.failed("show", err)
-	}
-	var entries []kadm.Config
-	for _, resource := range resources {
-		if resource.Err != nil {
-			return nil, failed("show the configuration of "+target.String(), resource.Err, resource.ErrMessage)
-		}
-		entries = append(entries, resource.Configs...)
-	}
-	slices.SortFunc(entries, func(a, b kadm.Config) int { return strings.Compare(a.Key, b.Key) })
-	return entries, nil
-}
-
-func (e *env) showConfigs(target configTarget, entries []kadm.Config, names []string, all bool) error {
-	rows := []configView{}
+func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, names []string, all bool) error {
+	rows := []admin.Config{}
 	t := table{header: []string{"NAME", "VALUE", "SOURCE"}}
 	found := map[string]bool{}
 	for _, entry := range entries {
@@ -161,19 +88,19 @@ func (e *env) showConfigs(target configTarget, entries []kadm.Config, names []st
 		if entry.Sensitive {
 			value = "(hidden)"
 		}
-		rows = append(rows, configView{entry.Key, value, entry.Source.String()})
+		rows = append(rows, admin.Config{Name: entry.Key, Value: value, Source: entry.Source.String()})
 		t.add(entry.Key, value, entry.Source)
 	}
 	for _, name := range names {
 		if !found[name] {
-			return fmt.Errorf("show the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.command())
+			return fmt.Errorf("show the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.Command())
 		}
 	}
 	return e.show(rows, t)
 }
 
 func newConfigSet(e *env) *cobra.Command {
-	var target configTarget
+	var target admin.ConfigTarget
 	var removals []string
 	var dryRun bool
 	cmd := &cobra.Command{
@@ -183,7 +110,7 @@ func newConfigSet(e *env) *cobra.Command {
   stele config set --topic orders --delete retention.ms
   stele config set --all-brokers log.retention.ms=86400000`,
 		RunE: func(cmd *cobra.Command, settings []string) error {
-			if err := target.check(cmd); err != nil {
+			if err := checkConfigTarget(target, cmd); err != nil {
 				return err
 			}
 			changes, err := parseChanges(settings, removals)
@@ -193,59 +120,23 @@ func newConfigSet(e *env) *cobra.Command {
 			if len(changes) == 0 {
 				return usagef("config set: nothing to change: give NAME=VALUE or --delete NAME")
 			}
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				if err := checkRemovals(ctx, admin, target, removals); err != nil {
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				if err := admin.CheckRemovals(ctx, adm, target, removals); err != nil {
 					return err
 				}
-				return e.setConfigs(ctx, admin, target, changes, dryRun)
+				return e.setConfigs(ctx, adm, target, changes, dryRun)
 			})
 		},
 	}
-	target.flags(cmd)
+	configTargetFlags(&target, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "setting to remove, by name; may be repeated")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "let the broker check the change without making it")
 	return cmd
 }
 
-// checkRemovals refuses to remove what is no setting: brokers take that for done. Of all
-// brokers nobody lists what could be set, so any name goes.
-func checkRemovals(ctx context.Context, admin *kadm.Client, target configTarget, names []string) error {
-	if len(names) == 0 || target.allBrokers {
-		return nil
-	}
-	entries, err := describeConfigs(ctx, admin, target)
-	if err != nil {
+func (e *env) setConfigs(ctx context.Context, adm *kadm.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool) error {
+	if err := admin.AlterConfigs(ctx, adm, target, changes, dryRun); err != nil {
 		return err
-	}
-	for _, name := range names {
-		if !slices.ContainsFunc(entries, func(c kadm.Config) bool { return c.Key == name }) {
-			return fmt.Errorf("change the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.command())
-		}
-	}
-	return nil
-}
-
-func (e *env) setConfigs(ctx context.Context, admin *kadm.Client, target configTarget, changes []kadm.AlterConfig, dryRun bool) error {
-	var results kadm.AlterConfigsResponses
-	var err error
-	switch {
-	case target.topic != "" && dryRun:
-		results, err = admin.ValidateAlterTopicConfigs(ctx, changes, target.topic)
-	case target.topic != "":
-		results, err = admin.AlterTopicConfigs(ctx, changes, target.topic)
-	case dryRun:
-		results, err = admin.ValidateAlterBrokerConfigs(ctx, changes, target.brokers()...)
-	default:
-		results, err = admin.AlterBrokerConfigs(ctx, changes, target.brokers()...)
-	}
-	what := "change the configuration of " + target.String()
-	if err != nil {
-		return target.failed("change", err)
-	}
-	for _, result := range results {
-		if result.Err != nil {
-			return failed(what, result.Err, result.ErrMessage)
-		}
 	}
 	for _, change := range changes {
 		if d, ok := config.LookupBroker(change.Name); ok && change.Value != nil && d.Support.Level == config.Tuning {
@@ -256,36 +147,8 @@ func (e *env) setConfigs(ctx context.Context, admin *kadm.Client, target configT
 		if e.output == "json" {
 			return e.done("checked", target.String())
 		}
-		e.say("the change of %s is valid; nothing was changed (--dry-run)", target.String())
+		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", target.String())
 		return nil
 	}
-	awaitConfigs(ctx, admin, target, changes)
 	return e.done("changed", target.String())
-}
-
-// awaitConfigs waits, for a second at most, until the broker that is asked has read the
-// change from the metadata log, so that whoever made it sees it.
-func awaitConfigs(ctx context.Context, admin *kadm.Client, target configTarget, changes []kadm.AlterConfig) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	for {
-		entries, err := describeConfigs(ctx, admin, target)
-		shown := map[string]kadm.Config{}
-		for _, entry := range entries {
-			shown[entry.Key] = entry
-		}
-		pending := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool {
-			entry, ok := shown[c.Name]
-			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig || entry.Source == kmsg.ConfigSourceDynamicBrokerConfig || entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-			return dynamic != (c.Op == kadm.SetConfig) || dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value
-		})
-		if err == nil && !pending {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/kafka"
 )
 
@@ -67,8 +68,8 @@ error says from where, to where and why.`,
 	return cmd
 }
 
-// where is the position to start from; in a group it holds for partitions without a commit.
-func (o *consumeOptions) where(now time.Time) (position, error) {
+// startPosition is the position to start from; in a group it holds for partitions without a commit.
+func (o *consumeOptions) startPosition(now time.Time) (admin.Position, error) {
 	text := o.from
 	if text == "" {
 		if text = "latest"; o.group != "" || o.stopAtEnd {
@@ -76,7 +77,7 @@ func (o *consumeOptions) where(now time.Time) (position, error) {
 		}
 	}
 	at, err := parsePosition(text, now)
-	if err == nil && at.kind == fromShift {
+	if err == nil && at.Kind == admin.FromShift {
 		err = usagef("--from %s: a shift needs a position to start from; use earliest, latest, an offset, a time or a duration back", text)
 	}
 	return at, err
@@ -84,16 +85,16 @@ func (o *consumeOptions) where(now time.Time) (position, error) {
 
 // settings are what the consumer is made with.
 func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, error) {
-	at, err := o.where(time.Now())
+	at, err := o.startPosition(time.Now())
 	if err != nil {
 		return shared, err
 	}
 	shared.MaxPollRecords, shared.DisableAutoCommit, shared.Logger = 5000, true, slog.New(slog.DiscardHandler)
 	shared.ReuseRecords = true
-	switch at.kind {
-	case fromEarliest:
+	switch at.Kind {
+	case admin.FromEarliest:
 		shared.Reset = consumer.ResetEarliest
-	case fromLatest:
+	case admin.FromLatest:
 		shared.Reset = consumer.ResetLatest
 	default:
 		shared.Reset = consumer.ResetNone // mend goes where it says
@@ -115,8 +116,8 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	return shared, nil
 }
 
-// pollSlice is how long one poll waits before the ends are looked at again.
-const pollSlice = 200 * time.Millisecond
+// pollTimeout is how long one poll waits before the ends are looked at again.
+const pollTimeout = 200 * time.Millisecond
 
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	if e.output == "json" {
@@ -139,8 +140,8 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	}
 	// The ends are those of before the group is joined, so that a consumer ends even while producers are faster than it is.
 	ctx, progress := cmd.Context(), newProgress(o.stopAtEnd)
-	if err := e.lookUp(ctx, cmd, &o, progress); err != nil {
-		return quiet(ctx, err)
+	if err := e.resolveOffsets(ctx, cmd, &o, progress); err != nil {
+		return ignoreInterrupt(ctx, err)
 	}
 	settings.OnAssigned = progress.assigned
 	settings.OnReset = func(ev consumer.ResetEvent) {
@@ -153,7 +154,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		return err
 	}
 	defer func() { // leaves the group
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), admin.RequestTimeout)
 		defer cancel()
 		_ = c.Close(ctx)
 	}()
@@ -162,21 +163,21 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 			return err
 		}
 	}
-	ctx, cancel := d.guard(ctx)
+	ctx, cancel := d.CancelWhenUnreachable(ctx)
 	defer cancel()
-	r := &reading{o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	r := &consumeLoop{o: &o, c: c, notes: e.err, progress: progress, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
 	err = r.run(ctx)
 	switch {
 	case cmd.Context().Err() != nil:
 		return nil
 	case err != nil && !errors.Is(err, errOutput):
-		return d.explain(failed("consume "+strings.Join(o.topics, ", "), err))
+		return d.Explain(admin.WrapError("consume "+strings.Join(o.topics, ", "), err))
 	}
 	return err
 }
 
-// reading is one consumer that prints.
-type reading struct {
+// consumeLoop is one consumer that prints.
+type consumeLoop struct {
 	o        *consumeOptions
 	c        *consumer.Consumer
 	notes    io.Writer
@@ -190,9 +191,9 @@ type reading struct {
 var errOutput = errors.New("output")
 
 // run prints until all that was asked for is, or ctx ends.
-func (r *reading) run(ctx context.Context) error {
+func (r *consumeLoop) run(ctx context.Context) error {
 	for !r.progress.done(ctx, r.c) {
-		slice, done := context.WithTimeout(ctx, pollSlice)
+		slice, done := context.WithTimeout(ctx, pollTimeout)
 		fetch, err := r.c.Poll(slice)
 		expired := slice.Err() != nil
 		done()
@@ -202,7 +203,7 @@ func (r *reading) run(ctx context.Context) error {
 		case err != nil && expired:
 			continue
 		case err != nil:
-			if err := r.mend(ctx, err); err != nil {
+			if err := r.recoverFrom(ctx, err); err != nil {
 				return err
 			}
 			continue
@@ -235,20 +236,20 @@ func (r *reading) run(ctx context.Context) error {
 	return nil
 }
 
-// mend goes on after an error of a partition, where --from says what to do.
-func (r *reading) mend(ctx context.Context, err error) error {
+// recoverFrom goes on after an error of a partition, where --from says what to do.
+func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 	var none *consumer.NoOffsetError
 	var out *consumer.OffsetOutOfRangeError
 	switch {
 	case errors.As(err, &none):
-		at, wrong := r.o.where(time.Now())
-		if wrong != nil {
-			return wrong
+		at, failure := r.o.startPosition(time.Now())
+		if failure != nil {
+			return failure
 		}
-		if at.kind == fromOffset {
-			return r.c.Seek(none.TopicPartition, consumer.Position{Offset: at.value})
+		if at.Kind == admin.FromOffset {
+			return r.c.Seek(none.TopicPartition, consumer.Position{Offset: at.Value})
 		}
-		found, err := r.c.OffsetsForTimes(ctx, map[consumer.TopicPartition]time.Time{none.TopicPartition: time.UnixMilli(at.value)})
+		found, err := r.c.OffsetsForTimes(ctx, map[consumer.TopicPartition]time.Time{none.TopicPartition: time.UnixMilli(at.Value)})
 		if err != nil {
 			return err
 		}
@@ -279,8 +280,8 @@ func show(k *kgo.Record, r *consumer.Record) {
 	}
 }
 
-// quiet turns an error that is only the caller's wish to stop into none.
-func quiet(ctx context.Context, err error) error {
+// ignoreInterrupt turns an error that is only the caller's wish to stop into none.
+func ignoreInterrupt(ctx context.Context, err error) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil
 	}
@@ -288,12 +289,12 @@ func quiet(ctx context.Context, err error) error {
 }
 
 // commit records in the group what was printed, never what was only fetched.
-func (r *reading) commit(ctx context.Context, positions map[consumer.TopicPartition]consumer.Position) error {
+func (r *consumeLoop) commit(ctx context.Context, positions map[consumer.TopicPartition]consumer.Position) error {
 	if r.o.group == "" || len(positions) == 0 {
 		return nil
 	}
 	// What was printed is committed also when the caller has just interrupted us.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), admin.RequestTimeout)
 	defer cancel()
 	err := r.c.CommitPositions(ctx, positions)
 	if errors.Is(err, consumer.ErrStalePosition) {
@@ -303,38 +304,38 @@ func (r *reading) commit(ctx context.Context, positions map[consumer.TopicPartit
 	return err
 }
 
-// lookUp finds where every partition begins and ends now, and where reading starts.
-func (e *env) lookUp(ctx context.Context, cmd *cobra.Command, o *consumeOptions, progress *progress) error {
-	return e.admin(ctx, cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-		listEnds := admin.ListEndOffsets
+// resolveOffsets finds where every partition begins and ends now, and where reading starts.
+func (e *env) resolveOffsets(ctx context.Context, cmd *cobra.Command, o *consumeOptions, progress *progress) error {
+	return e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+		listEnds := adm.ListEndOffsets
 		if o.isolation == "read_committed" {
-			listEnds = admin.ListCommittedOffsets
+			listEnds = adm.ListCommittedOffsets
 		}
 		what := "look up the offsets of " + strings.Join(o.topics, ", ")
-		starts, err := settledOffsets(ctx, admin.ListStartOffsets, o.topics...)
+		starts, err := admin.ListOffsets(ctx, adm.ListStartOffsets, o.topics...)
 		if err != nil {
-			return failed(what, err)
+			return admin.WrapError(what, err)
 		}
-		ends, err := settledOffsets(ctx, listEnds, o.topics...)
+		ends, err := admin.ListOffsets(ctx, listEnds, o.topics...)
 		if err != nil {
-			return failed(what, err)
+			return admin.WrapError(what, err)
 		}
-		at, err := o.where(time.Now())
+		at, err := o.startPosition(time.Now())
 		if err != nil {
 			return err
 		}
 		from := starts
-		switch at.kind {
-		case fromLatest:
+		switch at.Kind {
+		case admin.FromLatest:
 			from = ends
-		case fromTime:
-			if from, err = admin.ListOffsetsAfterMilli(ctx, at.value, o.topics...); err != nil {
-				return failed(what, err)
+		case admin.FromTime:
+			if from, err = adm.ListOffsetsAfterMilli(ctx, at.Value, o.topics...); err != nil {
+				return admin.WrapError(what, err)
 			}
 		}
 		seen := map[int32]bool{}
 		var problem error
-		beyond := at.kind == fromOffset
+		beyond := at.Kind == admin.FromOffset
 		furthest := int64(0)
 		ends.Each(func(end kadm.ListedOffset) {
 			start, _ := starts.Lookup(end.Topic, end.Partition)
@@ -344,14 +345,14 @@ func (e *env) lookUp(ctx context.Context, cmd *cobra.Command, o *consumeOptions,
 			}
 			for _, err := range []error{end.Err, start.Err, begin.Err} {
 				if err != nil {
-					problem = failed("look up the offsets of topic "+end.Topic, err)
+					problem = admin.WrapError("look up the offsets of topic "+end.Topic, err)
 					return
 				}
 			}
 			seen[end.Partition] = true
 			first := begin.Offset
-			if at.kind == fromOffset {
-				first = at.value
+			if at.Kind == admin.FromOffset {
+				first = at.Value
 			}
 			beyond, furthest = beyond && first > end.Offset, max(furthest, end.Offset)
 			progress.bounds(kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}, max(first, start.Offset), end.Offset)
@@ -362,7 +363,7 @@ func (e *env) lookUp(ctx context.Context, cmd *cobra.Command, o *consumeOptions,
 			}
 		}
 		if problem == nil && beyond && o.group == "" {
-			fmt.Fprintf(e.err, "note: --from %d is beyond the end: the next offset to be written is %d\n", at.value, furthest)
+			fmt.Fprintf(e.err, "note: --from %d is beyond the end: the next offset to be written is %d\n", at.Value, furthest)
 		}
 		return problem
 	})

@@ -73,10 +73,10 @@ read from standard input, so that nodes can be killed and restarted:
 
 // devCluster is the nodes and who watches them.
 type devCluster struct {
-	e     *env
-	o     devOptions
-	nodes []*devNode
-	say   sync.Mutex // of what is printed
+	e        *env
+	o        devOptions
+	nodes    []*devNode
+	outputMu sync.Mutex // of what is printed
 }
 
 // devNode is one process at a time.
@@ -85,12 +85,12 @@ type devNode struct {
 	id   int
 	port int
 
-	mu     sync.Mutex
-	cmd    *exec.Cmd
-	done   chan struct{} // closed when the process has ended
-	from   int64         // where its lines begin in the log
-	paused bool
-	asked  bool // it is meant to end
+	mu       sync.Mutex
+	cmd      *exec.Cmd
+	done     chan struct{} // closed when the process has ended
+	from     int64         // where its lines begin in the log
+	paused   bool
+	stopping bool // it is meant to end
 }
 
 func (e *env) dev(ctx context.Context, o devOptions) error {
@@ -130,8 +130,8 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 }
 
 func (c *devCluster) printf(format string, args ...any) {
-	c.say.Lock()
-	defer c.say.Unlock()
+	c.outputMu.Lock()
+	defer c.outputMu.Unlock()
 	fmt.Fprintf(c.e.out, format, args...)
 }
 
@@ -220,14 +220,14 @@ func (n *devNode) start() error {
 		return err
 	}
 	done := make(chan struct{})
-	n.cmd, n.done, n.from, n.paused, n.asked = cmd, done, before.Size(), false, false
+	n.cmd, n.done, n.from, n.paused, n.stopping = cmd, done, before.Size(), false, false
 	go func() {
 		_ = cmd.Wait() // its state says how it ended
 		close(done)
 		n.mu.Lock()
-		asked := n.asked
+		stopping := n.stopping
 		n.mu.Unlock()
-		if !asked {
+		if !stopping {
 			n.c.printf("node %d has ended: %v; see %s\n", n.id, cmd.ProcessState, n.path("log"))
 		}
 	}()
@@ -248,13 +248,13 @@ func (n *devNode) running() bool {
 }
 
 // signal sends a signal to the process; asked says that it is meant to end by it.
-func (n *devNode) signal(s syscall.Signal, asked bool) error {
+func (n *devNode) signal(s syscall.Signal, stopping bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.running() {
 		return fmt.Errorf("node %d does not run", n.id)
 	}
-	n.asked = n.asked || asked
+	n.stopping = n.stopping || stopping
 	switch s {
 	case syscall.SIGSTOP:
 		n.paused = true
@@ -349,10 +349,10 @@ func (c *devCluster) waitReady(ctx context.Context) error {
 }
 
 // ready says whether the process has said that it is.
-func (n *devNode) ready() bool { return strings.Contains(n.said(), "msg=ready ") }
+func (n *devNode) ready() bool { return strings.Contains(n.logText(), "msg=ready ") }
 
-// said is what the newest process has written to its log.
-func (n *devNode) said() string {
+// logText is what the newest process has written to its log.
+func (n *devNode) logText() string {
 	text, err := os.ReadFile(n.path("log"))
 	if err != nil || int64(len(text)) < n.from {
 		return ""
@@ -361,7 +361,7 @@ func (n *devNode) said() string {
 }
 
 func (n *devNode) lastLine() string {
-	lines := strings.Split(strings.TrimSpace(n.said()), "\n")
+	lines := strings.Split(strings.TrimSpace(n.logText()), "\n")
 	return strings.TrimPrefix(lines[len(lines)-1], "stele: ")
 }
 
@@ -435,27 +435,27 @@ func (c *devCluster) command(ctx context.Context, words []string) error {
 // status shows the processes, and what one of them says of the cluster.
 func (c *devCluster) status(ctx context.Context) error {
 	t := table{header: []string{"NODE", "STATE", "CLIENTS", "METRICS"}}
-	asked := ""
+	bootstrap := ""
 	for _, n := range c.nodes {
 		state := n.state()
-		if state == "up" && asked == "" {
-			asked = n.addr()
+		if state == "up" && bootstrap == "" {
+			bootstrap = n.addr()
 		}
 		t.add(n.id, state, n.addr(), fmt.Sprintf("http://127.0.0.1:%d/metrics", n.port+devMetrics))
 	}
-	c.say.Lock()
+	c.outputMu.Lock()
 	err := c.e.show(nil, t)
-	c.say.Unlock()
+	c.outputMu.Unlock()
 	if err != nil {
 		return err
 	}
-	if asked == "" {
+	if bootstrap == "" {
 		return nil
 	}
 	var out strings.Builder
 	limited, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if execute(limited, []string{"cluster", "describe", "--bootstrap-server", asked}, strings.NewReader(""), &out, io.Discard) == exitDone {
+	if execute(limited, []string{"cluster", "describe", "--bootstrap-server", bootstrap}, strings.NewReader(""), &out, io.Discard) == exitDone {
 		c.printf("%s", out.String())
 	}
 	return nil

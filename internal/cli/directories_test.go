@@ -54,8 +54,8 @@ func format(t *testing.T, dir string, set ...string) {
 	n.stop()
 }
 
-// picture is what is on a disk: names, sizes and contents.
-func picture(t *testing.T, dir string) string {
+// snapshotDir is what is on a disk: names, sizes and contents.
+func snapshotDir(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
 	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -79,11 +79,11 @@ func picture(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// refuses runs serve, which must end with status 1 and one line that holds the words,
+// expectRejectedStart runs serve, which must end with status 1 and one line that holds the words,
 // and leave dir as it is.
-func refuses(t *testing.T, dir string, set []string, words ...string) {
+func expectRejectedStart(t *testing.T, dir string, set []string, words ...string) {
 	t.Helper()
-	before := picture(t, dir)
+	before := snapshotDir(t, dir)
 	args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
 	for _, s := range set {
 		args = append(args, "--set", s)
@@ -91,7 +91,7 @@ func refuses(t *testing.T, dir string, set []string, words ...string) {
 	var out, errs bytes.Buffer
 	status := Execute(args, strings.NewReader(""), &out, &errs)
 	check(t, result{status, out.String(), errs.String()}, 1, args, words...)
-	if after := picture(t, dir); after != before {
+	if after := snapshotDir(t, dir); after != before {
 		t.Errorf("the disk was changed:\n%s\nwas\n%s", after, before)
 	}
 }
@@ -111,7 +111,7 @@ func TestM003_directory_ids(t *testing.T) {
 		t.Errorf("a restart made %+v of %+v", again, first)
 	}
 	edit(t, dir, `^directory\.id=.*$`, "directory.id=AAAAAAAAAAAAAAAAAAAAAw")
-	refuses(t, dir, nil, "meta.properties", "AAAAAAAAAAAAAAAAAAAAAw", "reserved")
+	expectRejectedStart(t, dir, nil, "meta.properties", "AAAAAAAAAAAAAAAAAAAAAw", "reserved")
 }
 
 // A directory that lost only its meta.properties holds somebody's data: the refusal says to restore the file, and
@@ -123,12 +123,12 @@ func TestLostMetaPropertiesIsNoReasonToEmptyADirectory(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "meta.properties")); err != nil {
 		t.Fatal(err)
 	}
-	refuses(t, dir, nil, "do not empty it", "restore that file")
+	expectRejectedStart(t, dir, nil, "do not empty it", "restore that file")
 	for _, damaged := range []string{"", strings.Repeat("\x00", 100)} {
 		if err := os.WriteFile(filepath.Join(dir, "meta.properties"), []byte(damaged), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, "meta.properties is damaged", "restore it")
+		expectRejectedStart(t, dir, nil, "meta.properties is damaged", "restore it")
 	}
 }
 
@@ -169,10 +169,10 @@ func TestM004_other_cluster_or_node(t *testing.T) {
 	dirs := []string{"log.dirs=" + a + "," + b}
 	format(t, a, dirs...)
 	cluster := properties(t, a).ClusterID
-	refuses(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
-	refuses(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
+	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
+	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
 	edit(t, b, `^cluster\.id=.*$`, "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ")
-	refuses(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
+	expectRejectedStart(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
 }
 
 // A directory that is newer, of something else, unreadable, or in use is refused in one
@@ -184,7 +184,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		dir := t.TempDir()
 		format(t, dir)
 		edit(t, dir, `^version=.*$`, "version=2")
-		refuses(t, dir, nil, dir, "version", "2")
+		expectRejectedStart(t, dir, nil, dir, "version", "2")
 	})
 	t.Run("something else", func(t *testing.T) {
 		t.Parallel()
@@ -192,7 +192,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "thesis.tex"), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, dir, "thesis.tex", "meta.properties", "name another directory")
+		expectRejectedStart(t, dir, nil, dir, "thesis.tex", "meta.properties", "name another directory")
 	})
 	t.Run("unreadable", func(t *testing.T) {
 		t.Parallel()
@@ -200,7 +200,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.Mkdir(filepath.Join(dir, "meta.properties"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, dir, "cannot be read")
+		expectRejectedStart(t, dir, nil, dir, "cannot be read")
 	})
 	t.Run("a file", func(t *testing.T) {
 		t.Parallel()
@@ -208,7 +208,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, file, nil, file, "not a directory")
+		expectRejectedStart(t, file, nil, file, "not a directory")
 	})
 	t.Run("in use", func(t *testing.T) {
 		t.Parallel()
@@ -230,7 +230,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		refuses(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
+		expectRejectedStart(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
 	})
 }
 

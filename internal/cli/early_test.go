@@ -15,7 +15,7 @@ func TestClientsDuringStart(t *testing.T) {
 	t.Parallel()
 	addr := fmt.Sprint("127.0.0.1:", freePort(t))
 	ctx, cancel := context.WithCancel(t.Context())
-	asked := make(chan int)
+	requested := make(chan int)
 	go func() {
 		n := 0
 		for ctx.Err() == nil {
@@ -24,11 +24,11 @@ func TestClientsDuringStart(t *testing.T) {
 				n++
 			}
 		}
-		asked <- n
+		requested <- n
 	}()
 	n, err := startFor(t.Context(), t.TempDir(), "listeners=PLAINTEXT://"+addr+",CONTROLLER://127.0.0.1:0", "http.listen=")
 	cancel()
-	count := <-asked
+	count := <-requested
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // leaderContract asks an endpoint what fetchers ask, and says what it answers.
-func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answers []string) {
+func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (responses []string) {
 	t.Helper()
 	p, err := n.replicas.Partition(topic, 0)
 	if err != nil {
@@ -29,15 +29,15 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 	say := func(what string, at core.OffsetAndEpoch, err error) {
 		switch {
 		case errors.Is(err, core.ErrFencedLeaderEpoch):
-			answers = append(answers, what+": fenced")
+			responses = append(responses, what+": fenced")
 		case errors.Is(err, core.ErrUnknownLeaderEpoch):
-			answers = append(answers, what+": unknown epoch")
+			responses = append(responses, what+": unknown epoch")
 		case errors.Is(err, core.ErrUnknownTopicOrPartition):
-			answers = append(answers, what+": unknown partition")
+			responses = append(responses, what+": unknown partition")
 		case err != nil:
-			answers = append(answers, what+": "+err.Error())
+			responses = append(responses, what+": "+err.Error())
 		default:
-			answers = append(answers, fmt.Sprintf("%s: (%d,%d)", what, at.Offset, at.Epoch))
+			responses = append(responses, fmt.Sprintf("%s: (%d,%d)", what, at.Offset, at.Epoch))
 		}
 	}
 	for _, of := range []struct {
@@ -53,15 +53,15 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 		at, err := l.EndOffset(ctx, q, epoch)
 		say(fmt.Sprintf("end of %d", epoch), at, err)
 	}
-	for _, wrong := range []int32{current - 1, current + 1} {
-		if wrong < 0 {
+	for _, failure := range []int32{current - 1, current + 1} {
+		if failure < 0 {
 			continue
 		}
-		q.CurrentLeaderEpoch = wrong
+		q.CurrentLeaderEpoch = failure
 		at, err := l.Offset(ctx, q, core.LatestTimestamp)
-		say(fmt.Sprintf("latest, asked in %d", wrong), at, err)
+		say(fmt.Sprintf("latest, asked in %d", failure), at, err)
 		at, err = l.EndOffset(ctx, q, 0)
-		say(fmt.Sprintf("end of 0, asked in %d", wrong), at, err)
+		say(fmt.Sprintf("end of 0, asked in %d", failure), at, err)
 	}
 	q.CurrentLeaderEpoch, q.Partition = current, 99
 	at, err := l.Offset(ctx, q, core.LatestTimestamp)
@@ -70,27 +70,27 @@ func leaderContract(t *testing.T, n *node, l replica.Leader, topic string) (answ
 	say("end of 0 of no such partition", at, err)
 	q.Partition = 0
 
-	fetch := func(what string, offset int64, last, asked int32) {
-		q.FetchOffset, q.LastFetchedEpoch, q.CurrentLeaderEpoch = offset, last, asked
+	fetch := func(what string, offset int64, last, requested int32) {
+		q.FetchOffset, q.LastFetchedEpoch, q.CurrentLeaderEpoch = offset, last, requested
 		got, err := l.Fetch(ctx, []replica.FollowQuery{q})
 		switch {
 		case err != nil:
-			answers = append(answers, what+": "+err.Error())
+			responses = append(responses, what+": "+err.Error())
 		case len(got) == 0:
-			answers = append(answers, what+": nothing")
+			responses = append(responses, what+": nothing")
 		case got[0].Err != nil:
 			say(what, core.OffsetAndEpoch{}, got[0].Err)
 		case got[0].Diverging:
-			answers = append(answers, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
+			responses = append(responses, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
 		default:
-			answers = append(answers, fmt.Sprintf("%s: %d bytes, log start %d", what, len(got[0].Records), got[0].LogStart))
+			responses = append(responses, fmt.Sprintf("%s: %d bytes, log start %d", what, len(got[0].Records), got[0].LogStart))
 		}
 	}
 	if current > 0 {
 		fetch("fetch in an old epoch", 0, -1, current-1)
 	}
 	fetch("fetch in a later epoch", 0, -1, current+1)
-	return answers
+	return responses
 }
 
 // Section 6, KAFKA-20770: a fetcher asks this broker's own replica and another broker the same, and gets the same answers:

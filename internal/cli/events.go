@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
@@ -66,8 +68,8 @@ first reader has created. They can be read with a full disk and without a contro
 				return err
 			}
 			defer client.Close()
-			if err := e.events(cmd.Context(), newLedgerReader(client), o); err != nil {
-				return d.explain(err)
+			if err := e.events(cmd.Context(), admin.NewEventReader(client), o); err != nil {
+				return d.Explain(err)
 			}
 			return nil
 		},
@@ -87,10 +89,10 @@ first reader has created. They can be read with a full disk and without a contro
 	return cmd
 }
 
-func (o eventsOptions) leavesOut(e *ledger.Event) bool {
+func (o eventsOptions) excludes(e *ledger.Event) bool {
 	return len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind)) ||
 		o.topic != "" && e.Topic != o.topic ||
-		o.partition >= 0 && !concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition}) ||
+		o.partition >= 0 && !admin.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition}) ||
 		o.group != "" && e.Group != o.group ||
 		o.node >= 0 && e.Node != o.node ||
 		o.since > 0 && time.Since(e.Time) > o.since ||
@@ -98,42 +100,37 @@ func (o eventsOptions) leavesOut(e *ledger.Event) bool {
 		o.topic == "" && !o.internal && !e.Warning && strings.HasPrefix(e.Topic, "__")
 }
 
-// concerns says whether an event is about a partition, or about its whole topic.
-func concerns(e *ledger.Event, at kafka.TopicPartition) bool {
-	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
-}
-
-func (e *env) events(ctx context.Context, reader *ledgerReader, o eventsOptions) error {
-	events, gaps, err := reader.next(ctx)
+func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOptions) error {
+	events, gaps, err := reader.Next(ctx)
 	if err != nil {
 		return err
 	}
-	if events = slices.DeleteFunc(events, o.leavesOut); o.last > 0 && len(events) > o.last {
+	if events = slices.DeleteFunc(events, o.excludes); o.last > 0 && len(events) > o.last {
 		gaps = append(gaps, fmt.Sprintf("these are the last %d of %d events; --last 0 shows all", o.last, len(events)))
 		events = events[len(events)-o.last:]
 	}
 	if len(events) == 0 && !o.follow {
-		e.say("no such events")
+		e.printLine("no such events")
 	}
-	var told []string
+	var reported []string
 	for {
 		if err := e.showEvents("", events); err != nil {
 			return err
 		}
 		for _, gap := range gaps {
-			if !slices.Contains(told, gap) {
+			if !slices.Contains(reported, gap) {
 				fmt.Fprintln(e.err, "stele: note:", gap)
 			}
 		}
-		if told = gaps; !o.follow {
-			e.incomplete(reader.missing)
+		if reported = gaps; !o.follow {
+			e.incomplete(reader.Missing)
 			return nil
 		}
 		select {
 		case <-ctx.Done():
 		case <-time.After(followInterval):
-			events, gaps = reader.evidence(ctx) // brokers come and go while it follows
-			events = slices.DeleteFunc(events, o.leavesOut)
+			events, gaps = reader.NextAvailable(ctx) // brokers come and go while it follows
+			events = slices.DeleteFunc(events, o.excludes)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -170,7 +167,7 @@ func eventLine(e *ledger.Event) string {
 		text = "group " + e.Group + ": " + text
 	}
 	if e.Coalesced > 0 {
-		text += fmt.Sprintf(" (%s)", plural(int(e.Coalesced), "time"))
+		text += fmt.Sprintf(" (%s)", display.Plural(int(e.Coalesced), "time"))
 	}
 	if e.Cause != "" {
 		text += "; cause: " + e.Cause
@@ -188,35 +185,23 @@ func eventLine(e *ledger.Event) string {
 	if details != nil {
 		text += " (" + strings.Join(details, " ") + ")"
 	}
-	return oneLine(fmt.Sprintf("%s node %d %s %-17s %s", timeText(&e.Time), e.Node, mark, e.Kind, text))
+	return display.OneLine(fmt.Sprintf("%s node %d %s %-17s %s", display.Time(&e.Time), e.Node, mark, e.Kind, text))
 }
 
-func timeText(t *time.Time) string {
-	if t == nil {
-		return "-"
-	}
-	return t.UTC().Format(time.RFC3339)
-}
+// eventsShown limits the events printed below a table. JSON output has all of them.
+const eventsShown = 20
 
-// lastEvent is the newest event that matches, or nil.
-func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
-	for _, e := range slices.Backward(events) {
-		if matches(e) {
-			return e
-		}
+// showRecentEvents prints the newest events below what they explain, and what is known to be missing.
+func (e *env) showRecentEvents(events []*ledger.Event, gaps []string) error {
+	if len(events) > eventsShown {
+		e.printLine("  the last %d of %d events (--output json has all):", eventsShown, len(events))
+		events = events[len(events)-eventsShown:]
+	} else if len(events) > 0 {
+		e.printLine("  events:")
 	}
-	return nil
-}
-
-// eventsOfLog are the events of a partition since its topic was last deleted: earlier offsets are another log's.
-func eventsOfLog(events []*ledger.Event, at kafka.TopicPartition) []*ledger.Event {
-	of := []*ledger.Event{}
-	for _, e := range events {
-		if concerns(e, at) {
-			if of = append(of, e); e.Reason == ledger.TopicDeleted {
-				of = append(of[:0], e)
-			}
-		}
+	err := e.showEvents("    ", events)
+	for _, gap := range gaps {
+		e.printLine("  note: %s", gap)
 	}
-	return of
+	return err
 }

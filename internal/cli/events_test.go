@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/security"
@@ -153,7 +154,7 @@ func TestEventsAreRefused(t *testing.T) {
 	t.Parallel()
 	rights := &denyOne{}
 	broker, _ := authorizedNode(t, rights)
-	refused := func(field string, want *kerr.Error) {
+	rejected := func(field string, want *kerr.Error) {
 		req := kmsg.NewPtrDescribeClusterRequest()
 		req.UnknownTags.Set(wire.TagLedger, []byte(field))
 		resp, err := req.RequestWith(t.Context(), broker)
@@ -161,9 +162,9 @@ func TestEventsAreRefused(t *testing.T) {
 			t.Errorf("%q: %+v, %v", field, resp, err)
 		}
 	}
-	refused("[", kerr.InvalidRequest)
+	rejected("[", kerr.InvalidRequest)
 	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: ledger.Topic}})
-	refused("{}", kerr.TopicAuthorizationFailed)
+	rejected("{}", kerr.TopicAuthorizationFailed)
 }
 
 // Records that a client has put into the topic hide no event, break no output and do not steer the terminal.
@@ -192,12 +193,12 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 			t.Errorf("%s: %q, %s", format, r.out, r.err)
 		}
 	}
-	follower := newLedgerReader(forger)
-	follower.evidence(t.Context())
+	follower := admin.NewEventReader(forger)
+	follower.NextAvailable(t.Context())
 	runAt(addr, "", "topic", "create", "orders")
-	for _, reader := range []*ledgerReader{follower, newLedgerReader(forger)} {
+	for _, reader := range []*admin.EventReader{follower, admin.NewEventReader(forger)} {
 		until(t, "the true event", func() bool {
-			events, _ := reader.evidence(t.Context())
+			events, _ := reader.NextAvailable(t.Context())
 			return slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Topic == "orders" && e.Kind == ledger.Admin })
 		})
 	}
@@ -209,7 +210,7 @@ func TestNamesDoNotSteerTheTerminal(t *testing.T) {
 	const name = "a\x1b[2J\nb\tc"
 	var out strings.Builder
 	e, rows := &env{out: &out}, table{}
-	e.say("%s", name)
+	e.printLine("%s", name)
 	rows.add(name)
 	if err := e.show(nil, rows); err != nil || out.String() != "a [2J b c\na [2J b c\n" {
 		t.Errorf("%q, %v", out.String(), err)

@@ -1,98 +1,14 @@
 package cli
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
 )
-
-// explanation is what is known of a group's offsets, and what it comes to.
-type explanation struct {
-	Group       string                 `json:"group"`
-	At          time.Time              `json:"at"`
-	State       string                 `json:"state"`
-	Protocol    string                 `json:"protocol"`
-	Coordinator int32                  `json:"coordinator"`
-	Members     []groupMemberView      `json:"members"`
-	Partitions  []partitionExplanation `json:"partitions"`
-	Verdict     string                 `json:"verdict"`
-	Remarks     []remark               `json:"remarks"`
-	Events      []*ledger.Event        `json:"events"`         // of the group, its partitions, brokers and disks
-	Gaps        []string               `json:"gaps,omitempty"` // why events may be missing
-}
-
-// partitionExplanation is the facts of one partition and the verdict. Offsets and epochs that are not known are -1,
-// times and durations null.
-type partitionExplanation struct {
-	Topic           string `json:"topic"`
-	Partition       int32  `json:"partition"`
-	Leader          int32  `json:"leader"`
-	LeaderEpoch     int32  `json:"leaderEpoch"`
-	CommittedOffset int64  `json:"committedOffset"`
-	CommittedEpoch  int32  `json:"committedLeaderEpoch"`
-	Metadata        string `json:"metadata,omitempty"`
-	MemberID        string `json:"memberId,omitempty"`
-
-	LogStart         int64 `json:"logStartOffset"`
-	HighWatermark    int64 `json:"highWatermark"`
-	LastStableOffset int64 `json:"lastStableOffset"`
-	// EpochAnswered and EpochEnd are what the leader says of the committed epoch.
-	EpochAnswered int32 `json:"epochAnswered"`
-	EpochEnd      int64 `json:"epochEndOffset"`
-
-	LogStartTime *time.Time `json:"logStartTime"`
-	NextTime     *time.Time `json:"nextRecordTime"` // of the first record that is not consumed
-	LogEndTime   *time.Time `json:"logEndTime"`     // the largest
-
-	Lag       int64    `json:"lag"`        // records to the high watermark, from the log start if the commit is below it
-	StableLag int64    `json:"stableLag"`  // to the last stable offset
-	LagTime   *seconds `json:"lagSeconds"` // age of the first record that is not consumed
-	// UntilRetention is when, at the earliest, retention takes the record at the commit.
-	UntilRetention *seconds `json:"untilRetentionSeconds"`
-	ProduceRate    *float64 `json:"producedPerSecond"` // with --watch, since the look before
-	ConsumeRate    *float64 `json:"consumedPerSecond"`
-
-	// OpenTransactionFrom is where the first open transaction begins, and OpenProducer whose it is.
-	OpenTransactionFrom int64  `json:"openTransactionFrom"`
-	OpenProducer        int64  `json:"openTransactionProducerId"`
-	OpenTransactionalID string `json:"openTransactionalId,omitempty"`
-
-	// Recent is how many records were written in the last 15 minutes, RecentElsewhere the mean of the topic's other partitions.
-	Recent          int64 `json:"recentRecords"`
-	RecentElsewhere int64 `json:"recentRecordsElsewhere"`
-
-	Finding string `json:"finding"`
-	Verdict string `json:"verdict"`
-	Advice  string `json:"advice,omitempty"`
-
-	events    []*ledger.Event // of this log, and of this group on it
-	removed   *ledger.Event   // the last removal of the committed offset, or nil
-	topicGone bool
-	problem   string // of the partition, as the broker named it
-	retention retentionOf
-	size      int64 // bytes of the leader's log, -1
-}
-
-// seconds is a duration that JSON holds in seconds.
-type seconds time.Duration
-
-// MarshalJSON is the whole seconds.
-func (s seconds) MarshalJSON() ([]byte, error) {
-	return strconv.AppendInt(nil, int64(time.Duration(s)/time.Second), 10), nil
-}
 
 func newGroupExplain(e *env) *cobra.Command {
 	var watch bool
@@ -129,41 +45,24 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := d.guard(cmd.Context())
+	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
-	var before *explanation
-	var events []*ledger.Event
-	reader := newLedgerReader(client)
-	for {
-		limited, done := context.WithTimeout(ctx, 2*requestTimeout)
-		fresh, gaps := reader.evidence(limited)
-		events = append(events[max(0, len(events)-eventsWatched):], fresh...)
-		now, err := explain(limited, client, group, events, since)
-		now.Gaps = gaps
-		done()
-		if cmd.Context().Err() != nil && before != nil {
+	explainer := admin.NewExplainer(client, group, since)
+	for again := false; ; again = true {
+		now, err := explainer.Explain(ctx)
+		if cmd.Context().Err() != nil && again {
 			return nil
 		}
 		if err != nil {
-			return d.explain(err)
+			return d.Explain(err)
 		}
-		if before != nil {
-			now.rates(before)
-		}
-		now.judge()
-		if err := e.showExplanation(now, before != nil); err != nil {
+		if err := e.showExplanation(now, again); err != nil {
 			return err
 		}
 		if !watch {
-			e.incomplete(reader.missing)
-			for _, p := range now.Partitions {
-				if !p.topicGone && p.HighWatermark < 0 {
-					e.incomplete(offsetsMissing(p.Topic))
-				}
-			}
+			e.incomplete(now.Missing...)
 			return nil
 		}
-		before = &now
 		select {
 		case <-cmd.Context().Done():
 			return nil
@@ -172,279 +71,56 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 	}
 }
 
-// explain gathers the facts. What the caller has no right to see, or the brokers do not tell, is left out.
-func explain(ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration) (explanation, error) {
-	now := time.Now()
-	what, admin := "explain group "+group, kadm.NewClient(client)
-	x, owner, err := membersOf(ctx, admin, "explain group "+group, group)
-	if err != nil {
-		return x, err
+// showExplanation prints one look.
+func (e *env) showExplanation(x admin.Explanation, again bool) error {
+	if e.output == "json" {
+		return e.json(x)
 	}
-	x.At = now
-	committed, err := admin.FetchOffsets(ctx, group)
-	if err != nil {
-		return x, failed(what, err)
+	if again {
+		e.printLine("")
 	}
-	remembered := slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Group == group })
-	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 && (x.State == "Dead" || x.State == "") {
-		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
-	}
-	committed.Each(func(o kadm.OffsetResponse) {
-		x.Partitions = append(x.Partitions, newPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch, o.Metadata))
-	})
-	for at := range owner {
-		if _, ok := committed.Lookup(at.Topic, at.Partition); !ok {
-			x.Partitions = append(x.Partitions, newPartitionExplanation(at, -1, -1, ""))
-		}
-	}
-	x.addRemoved(events, now.Add(-since))
-	slices.SortFunc(x.Partitions, func(a, b partitionExplanation) int {
-		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
-			return c
-		}
-		return int(a.Partition - b.Partition)
-	})
-	for i := range x.Partitions {
-		p := &x.Partitions[i]
-		p.MemberID = owner[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
-	}
-	x.consult(events, now.Add(-since))
-	return x, x.lookAtLogs(ctx, client, now)
-}
-
-func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32, metadata string) partitionExplanation {
-	return partitionExplanation{
-		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset, CommittedEpoch: epoch, Metadata: metadata,
-		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, EpochAnswered: -1, EpochEnd: -1, Lag: -1, StableLag: -1, OpenTransactionFrom: -1, OpenProducer: -1,
-		Recent: -1, RecentElsewhere: -1, size: -1,
-	}
-}
-
-// membersOf describes a group of either protocol, and says whose each partition is.
-func membersOf(ctx context.Context, admin *kadm.Client, what, group string) (explanation, map[kafka.TopicPartition]string, error) {
-	x := explanation{Group: group, Members: []groupMemberView{}, Partitions: []partitionExplanation{}}
-	owner := map[kafka.TopicPartition]string{}
-	described, err := admin.DescribeGroups(ctx, group)
-	if err != nil {
-		return x, owner, failed(what, err)
-	}
-	g := described[group]
-	x.State, x.Protocol, x.Coordinator = g.State, g.Protocol, g.Coordinator.NodeID
-	if g.Err == nil && g.State != "Dead" {
-		x.Members = classicMembers(g)
-	} else if next, err := admin.DescribeConsumerGroups(ctx, group); err == nil && next[group].Err == nil && next[group].State != "" {
-		g := next[group]
-		x.State, x.Protocol, x.Coordinator = g.State, "consumer", g.Coordinator.NodeID
-		for _, m := range g.Members {
-			member := groupMemberView{MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{}}
-			if m.InstanceID != nil {
-				member.InstanceID = *m.InstanceID
-			}
-			for topic, partitions := range m.Assignment {
-				for p := range partitions {
-					member.Assigned[topic] = append(member.Assigned[topic], p)
-				}
-				slices.Sort(member.Assigned[topic])
-			}
-			x.Members = append(x.Members, member)
-		}
-	} else if g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
-		return x, owner, failed(what, g.Err, g.ErrMessage)
-	}
-	for _, m := range x.Members {
-		for topic, partitions := range m.Assigned {
-			for _, p := range partitions {
-				owner[kafka.TopicPartition{Topic: topic, Partition: p}] = m.MemberID
-			}
-		}
-	}
-	return x, owner, nil
-}
-
-// lookAtLogs fills in what leaders say.
-func (x *explanation) lookAtLogs(ctx context.Context, client *kgo.Client, now time.Time) error {
-	if len(x.Partitions) == 0 {
-		return nil
-	}
-	what, admin := "explain group "+x.Group, kadm.NewClient(client)
-	var topics []string
-	asked, set := kadm.OffsetForLeaderEpochRequest{}, kadm.TopicsSet{}
+	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, display.Text(x.State), display.Text(x.Protocol), x.Coordinator, display.Plural(len(x.Members), "member"), display.Time(&x.At))
+	e.printLine("  %s", x.Verdict)
+	t := table{header: []string{"  TOPIC", "PARTITION", "COMMITTED", "EPOCH", "LOG", "LAG", "LAG TIME", "RETENTION IN", "MEMBER", "FINDING"}}
 	for _, p := range x.Partitions {
-		if !slices.Contains(topics, p.Topic) {
-			topics = append(topics, p.Topic)
+		log, lagTime, left := "-", "-", "-"
+		if p.HighWatermark >= 0 {
+			log = fmt.Sprintf("[%d, %d)", p.LogStart, p.HighWatermark)
 		}
-		if p.CommittedEpoch >= 0 {
-			asked.Add(p.Topic, p.Partition, p.CommittedEpoch)
+		if p.LagTime != nil && p.Lag > 0 {
+			lagTime = display.Duration(time.Duration(*p.LagTime))
 		}
-		set.Add(p.Topic, p.Partition)
+		if p.UntilRetention != nil {
+			left = display.Duration(time.Duration(*p.UntilRetention))
+		}
+		lag := display.Number(p.Lag)
+		if p.StableLag >= 0 && p.StableLag != p.Lag {
+			lag += fmt.Sprintf(" (%d stable)", p.StableLag)
+		}
+		t.add("  "+p.Topic, p.Partition, display.Number(p.CommittedOffset), display.Number(int64(p.CommittedEpoch)), log, lag, lagTime, left, display.Text(p.MemberID), p.Finding)
 	}
-	details, err := admin.ListTopicsWithInternal(ctx, topics...)
-	if err != nil {
-		return failed(what, err)
-	}
-	// Topics that are gone would spoil the other questions.
-	topics = slices.DeleteFunc(topics, func(name string) bool { return details[name].Err != nil })
-	var starts, ends, stable, newest, recent kadm.ListedOffsets
-	var epochs kadm.OffsetsForLeaderEpochs
-	var configs kadm.ResourceConfigs
-	var dirs kadm.DescribedAllLogDirs
-	var producers kadm.DescribedProducersTopics
-	if len(topics) > 0 {
-		for name := range asked {
-			if !slices.Contains(topics, name) {
-				delete(asked, name)
-				delete(set, name)
-			}
+	if len(x.Partitions) > 0 {
+		if err := e.show(nil, t); err != nil {
+			return err
 		}
-		// What an error leaves open is said of the partition it concerns.
-		var all errgroup.Group
-		all.Go(func() error { starts, _ = settledOffsets(ctx, admin.ListStartOffsets, topics...); return nil })
-		all.Go(func() error { ends, _ = settledOffsets(ctx, admin.ListEndOffsets, topics...); return nil })
-		all.Go(func() error { stable, _ = settledOffsets(ctx, admin.ListCommittedOffsets, topics...); return nil })
-		all.Go(func() error { newest, _ = admin.ListMaxTimestampOffsets(ctx, topics...); return nil })
-		all.Go(func() error {
-			recent, _ = admin.ListOffsetsAfterMilli(ctx, now.Add(-recentTime).UnixMilli(), topics...)
-			return nil
-		})
-		all.Go(func() error { configs, _ = admin.DescribeTopicConfigs(ctx, topics...); return nil })
-		all.Go(func() error { dirs, _ = admin.DescribeAllLogDirs(ctx, set); return nil })
-		all.Go(func() error { producers, _ = admin.DescribeProducers(ctx, set); return nil })
-		if len(asked) > 0 {
-			all.Go(func() error { epochs, _ = admin.OffsetForLeaderEpoch(ctx, asked); return nil })
-		}
-		_ = all.Wait()
 	}
-	var reads errgroup.Group
-	reads.SetLimit(8)
-	for i := range x.Partitions {
-		p := &x.Partitions[i]
-		detail, ok := details[p.Topic].Partitions[p.Partition]
-		if !ok || details[p.Topic].Err != nil {
-			p.topicGone = true
+	for _, p := range x.Partitions {
+		if p.Finding == admin.FindingFine {
 			continue
 		}
-		p.Leader, p.LeaderEpoch = detail.Leader, detail.LeaderEpoch
-		if detail.Err != nil {
-			p.problem = detail.Err.Error()
+		e.printLine("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
+		if p.LogStartTime != nil {
+			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime), display.Time(p.LogEndTime))
 		}
-		p.LogStart, p.HighWatermark, p.LastStableOffset = offsetIn(starts, p), offsetIn(ends, p), offsetIn(stable, p)
-		if o, ok := newest.Lookup(p.Topic, p.Partition); ok && o.Err == nil && o.Timestamp >= 0 {
-			p.LogEndTime = moment(o.Timestamp)
-		}
-		if e, ok := epochs[p.Topic][p.Partition]; ok && e.Err == nil {
-			p.EpochAnswered, p.EpochEnd = e.LeaderEpoch, e.EndOffset
-		}
-		p.countRecent(recent[p.Topic], ends[p.Topic])
-		p.retention = retentionFrom(configs, p.Topic)
-		dirs.Each(func(d kadm.DescribedLogDir) {
-			if held, ok := d.Topics.Lookup(p.Topic, p.Partition); ok && d.Broker == p.Leader && !held.IsFuture {
-				p.size = held.Size
-			}
-		})
-		for _, d := range producers[p.Topic].Partitions[p.Partition].ActiveProducers {
-			if from := d.CurrentTxnStartOffset; from >= 0 && (p.OpenTransactionFrom < 0 || from < p.OpenTransactionFrom) {
-				p.OpenTransactionFrom, p.OpenProducer = from, d.ProducerID
-			}
-		}
-		reads.Go(func() error {
-			at := partitionLeader{details[p.Topic].ID, p.Topic, p.Partition, p.Leader}
-			if p.LogStart >= 0 && p.LogStart < p.HighWatermark {
-				p.LogStartTime = at.timeOf(ctx, client, p.LogStart)
-			}
-			if next := max(p.CommittedOffset, p.LogStart); p.CommittedOffset >= 0 && next < p.HighWatermark {
-				p.NextTime = at.timeOf(ctx, client, next)
-			}
-			return nil
-		})
-	}
-	_ = reads.Wait()
-	x.nameTransactions(ctx, admin)
-	for i := range x.Partitions {
-		x.Partitions[i].measure(now)
-	}
-	return nil
-}
-
-// countRecent compares what was written lately to this partition and to the others of its topic.
-func (p *partitionExplanation) countRecent(from, to map[int32]kadm.ListedOffset) {
-	var sum, others int64
-	for id, start := range from {
-		switch end, ok := to[id]; {
-		case !ok || end.Err != nil || start.Err != nil || start.Offset < 0:
-		case id == p.Partition:
-			p.Recent = max(0, end.Offset-start.Offset)
-		default:
-			sum, others = sum+max(0, end.Offset-start.Offset), others+1
+		if p.Advice != "" {
+			e.printLine("    -> %s", p.Advice)
 		}
 	}
-	if others > 0 {
-		p.RecentElsewhere = sum / others
+	if len(x.Remarks) > 0 {
+		e.printLine("  what happened:")
 	}
-}
-
-func offsetIn(listed kadm.ListedOffsets, p *partitionExplanation) int64 {
-	if o, ok := listed.Lookup(p.Topic, p.Partition); ok && o.Err == nil {
-		return o.Offset
+	for _, r := range x.Remarks {
+		e.printLine("    %s %s\n      -> %s", display.Time(&r.Time), r.What, r.Advice)
 	}
-	return -1
-}
-
-func moment(ms int64) *time.Time {
-	at := time.UnixMilli(ms).UTC()
-	return &at
-}
-
-// nameTransactions finds the transactional ids of the producers whose transactions are open.
-func (x *explanation) nameTransactions(ctx context.Context, admin *kadm.Client) {
-	var producers []int64
-	for _, p := range x.Partitions {
-		if p.OpenProducer >= 0 {
-			producers = append(producers, p.OpenProducer)
-		}
-	}
-	if producers == nil {
-		return
-	}
-	listed, _ := admin.ListTransactions(ctx, producers, nil) // without it there is still the producer id
-	for _, txn := range listed {
-		for i := range x.Partitions {
-			if p := &x.Partitions[i]; p.OpenProducer == txn.ProducerID {
-				p.OpenTransactionalID = txn.TxnID
-			}
-		}
-	}
-}
-
-// retentionOf is a topic's rules, -1 for no limit.
-type retentionOf struct {
-	deletes   bool
-	ms, bytes int64
-}
-
-func retentionFrom(configs kadm.ResourceConfigs, topic string) retentionOf {
-	r := retentionOf{ms: -1, bytes: -1}
-	c, err := configs.On(topic, nil)
-	if err != nil || c.Err != nil {
-		return r
-	}
-	for _, config := range c.Configs {
-		value := config.MaybeValue()
-		switch config.Key {
-		case "cleanup.policy":
-			r.deletes = strings.Contains(value, "delete")
-		case "retention.ms":
-			r.ms = parseOr(value, -1)
-		case "retention.bytes":
-			r.bytes = parseOr(value, -1)
-		}
-	}
-	return r
-}
-
-func parseOr(text string, otherwise int64) int64 {
-	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil {
-		return otherwise
-	}
-	return n
+	return e.showRecentEvents(x.Events, x.Gaps)
 }

@@ -1,15 +1,15 @@
 package cli
 
 import (
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/display"
 )
 
 // recordPrinter compiles a format.
@@ -28,7 +28,7 @@ func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
 		't': func(b *strings.Builder, r *kgo.Record) { b.WriteString(r.Topic) },
 		'p': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Partition) },
 		'o': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Offset) },
-		'e': func(b *strings.Builder, r *kgo.Record) { b.WriteString(orDash(int64(r.LeaderEpoch))) },
+		'e': func(b *strings.Builder, r *kgo.Record) { b.WriteString(display.Number(int64(r.LeaderEpoch))) },
 		'T': func(b *strings.Builder, r *kgo.Record) { b.WriteString(r.Timestamp.UTC().Format(time.RFC3339Nano)) },
 		'h': func(b *strings.Builder, r *kgo.Record) {
 			for i, h := range r.Headers {
@@ -81,43 +81,26 @@ func writeBytes(b *strings.Builder, data []byte) {
 // jsonRecord is one record for scripts. Bytes that are not UTF-8 are given in
 // base64, in a field that says so.
 type jsonRecord struct {
-	Topic       string       `json:"topic"`
-	Partition   int32        `json:"partition"`
-	Offset      int64        `json:"offset"`
-	LeaderEpoch int32        `json:"leaderEpoch"`
-	Timestamp   int64        `json:"timestamp"`
-	Key         *string      `json:"key"`
-	KeyBase64   string       `json:"keyBase64,omitempty"`
-	Value       *string      `json:"value"`
-	ValueBase64 string       `json:"valueBase64,omitempty"`
-	Headers     []jsonHeader `json:"headers,omitempty"`
-}
-
-type jsonHeader struct {
-	Key         string  `json:"key"`
-	Value       *string `json:"value"`
-	ValueBase64 string  `json:"valueBase64,omitempty"`
+	Topic       string               `json:"topic"`
+	Partition   int32                `json:"partition"`
+	Offset      int64                `json:"offset"`
+	LeaderEpoch int32                `json:"leaderEpoch"`
+	Timestamp   int64                `json:"timestamp"`
+	Key         *string              `json:"key"`
+	KeyBase64   string               `json:"keyBase64,omitempty"`
+	Value       *string              `json:"value"`
+	ValueBase64 string               `json:"valueBase64,omitempty"`
+	Headers     []display.JSONHeader `json:"headers,omitempty"`
 }
 
 func printJSON(w io.Writer, r *kgo.Record) error {
 	record := jsonRecord{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch, Timestamp: r.Timestamp.UnixMilli()}
-	record.Key, record.KeyBase64 = jsonText(r.Key)
-	record.Value, record.ValueBase64 = jsonText(r.Value)
+	record.Key, record.KeyBase64 = display.JSONText(r.Key)
+	record.Value, record.ValueBase64 = display.JSONText(r.Value)
 	for _, h := range r.Headers {
-		header := jsonHeader{Key: h.Key}
-		header.Value, header.ValueBase64 = jsonText(h.Value)
+		header := display.JSONHeader{Key: h.Key}
+		header.Value, header.ValueBase64 = display.JSONText(h.Value)
 		record.Headers = append(record.Headers, header)
 	}
 	return json.NewEncoder(w).Encode(record)
-}
-
-func jsonText(data []byte) (*string, string) {
-	if data == nil {
-		return nil, ""
-	}
-	if !utf8.Valid(data) {
-		return nil, base64.StdEncoding.EncodeToString(data)
-	}
-	text := string(data)
-	return &text, ""
 }

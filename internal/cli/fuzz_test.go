@@ -48,11 +48,11 @@ func (z *fuzzed) start(t testing.TB) {
 	create := kmsg.NewPtrCreateTopicsRequest()
 	create.Version, create.TimeoutMillis = 7, 5000
 	create.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "t", NumPartitions: 2, ReplicationFactor: 1}}
-	answer, err := z.ask(fuzzFrame(t, 19, 7, create.AppendTo(nil)), false, 10*time.Second)
+	response, err := z.request(fuzzFrame(t, 19, 7, create.AppendTo(nil)), false, 10*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, rest, err := wire.DecodeResponseHeader(answer, 19, true)
+	_, rest, err := wire.DecodeResponseHeader(response, 19, true)
 	resp := kmsg.NewPtrCreateTopicsResponse()
 	resp.Version = 7
 	if err != nil || resp.ReadFrom(rest) != nil || resp.Topics[0].ErrorCode != 0 {
@@ -62,7 +62,7 @@ func (z *fuzzed) start(t testing.TB) {
 	// Asking for the coordinators makes their topics: without those no request would get as far as a group or a transaction.
 	for kind := range int8(2) {
 		find := kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "g", CoordinatorType: kind}
-		if _, err := z.ask(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false, 10*time.Second); err != nil {
+		if _, err := z.request(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false, 10*time.Second); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -87,9 +87,9 @@ func (z *fuzzed) await(t testing.TB, most int) {
 	}
 }
 
-// ask sends a frame on a connection of its own and returns the answer, io.EOF when the connection was closed, or
+// request sends a frame on a connection of its own and returns the answer, io.EOF when the connection was closed, or
 // another error when there was no answer in time. The connection is reset in the end.
-func (z *fuzzed) ask(frame []byte, controller bool, wait time.Duration) ([]byte, error) {
+func (z *fuzzed) request(frame []byte, controller bool, wait time.Duration) ([]byte, error) {
 	listener := "PLAINTEXT"
 	if controller {
 		listener = "CONTROLLER"
@@ -108,10 +108,10 @@ func (z *fuzzed) ask(frame []byte, controller bool, wait time.Duration) ([]byte,
 	if _, err := io.ReadFull(c, size[:]); err != nil {
 		return nil, err
 	}
-	answer := make([]byte, binary.BigEndian.Uint32(size[:]))
+	response := make([]byte, binary.BigEndian.Uint32(size[:]))
 	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second)) // what has begun comes whole
-	_, err = io.ReadFull(c, answer)
-	return answer, err
+	_, err = io.ReadFull(c, response)
+	return response, err
 }
 
 func fuzzFrame(t testing.TB, key, version int16, body []byte) []byte {
@@ -216,11 +216,11 @@ func FuzzFrames(f *testing.F) {
 		if measured {
 			runtime.ReadMemStats(&before)
 		}
-		answer, _ := z.ask(frame, controller, fuzzParked)
+		response, _ := z.request(frame, controller, fuzzParked)
 		if measured {
 			runtime.ReadMemStats(&after)
-			if made, most := after.TotalAlloc-before.TotalAlloc, uint64(16<<20+500*len(frame)+20*len(answer)); made > most {
-				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and an answer of %d", api.Name, v, made, len(frame), len(answer))
+			if made, most := after.TotalAlloc-before.TotalAlloc, uint64(16<<20+500*len(frame)+20*len(response)); made > most {
+				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and an answer of %d", api.Name, v, made, len(frame), len(response))
 			}
 		}
 		if n := z.n.server.Stats().Panics; n != 0 {

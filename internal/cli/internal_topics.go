@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/metadata"
@@ -28,7 +28,7 @@ func (n *node) warnOfTooFewReplicas(image *metadata.Image) {
 		for _, p := range topic.Partitions().All() {
 			replicas = min(replicas, len(p.Replicas))
 		}
-		repair := broker.ReplicationRepair(n.config, name, replicas, brokers)
+		repair := config.ReplicationRepair(n.config, name, replicas, brokers)
 		if repair != "" && !slices.Contains(n.repairsLogged, repair) {
 			n.repairsLogged = append(n.repairsLogged, repair)
 			ledger.Record(n.logger, ledger.Entry{

@@ -42,7 +42,7 @@ func awaitInternalTopics(t *testing.T, n *node, replicas int, txnMinISR string) 
 func TestInternalTopicsOfAClusterHaveKafkasDefaults(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
-	tr.apart = true
+	tr.separateRoles = true
 	tr.startWith(smallInternalTopics, 1, 2, 3, 11)
 	first := tr.nodes[11]
 	first.brokerAPI.CreateLedgerTopic()
@@ -57,7 +57,7 @@ func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
 	tr.startWith(set, 1)
 	first := tr.nodes[1]
 	awaitInternalTopics(t, first, 1, "1")
-	tr.apart = true
+	tr.separateRoles = true
 	tr.startWith(set, 11, 12)
 	until(t, "the broker warns", func() bool {
 		for _, e := range first.ledger.Read(time.Now(), ledger.ID{}, 1000).Events {

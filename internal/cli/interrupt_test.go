@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 // watched is a buffer that tells when it holds some text.
@@ -47,7 +49,7 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the records did not come")
 	}
-	view := asJSON[[]groupView](t, "group", "describe", "g-interrupt")
+	view := asJSON[[]admin.Group](t, "group", "describe", "g-interrupt")
 	if len(view) != 1 || view[0].State != "Stable" || len(view[0].Members) != 1 || len(view[0].Members[0].Assigned["t-interrupt"]) != 1 {
 		t.Errorf("while it runs: %+v", view)
 	}
@@ -57,7 +59,7 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	if status := <-ended; status != 0 || errs.Len() > 0 {
 		t.Errorf("status %d, %q", status, errs.String())
 	}
-	view = asJSON[[]groupView](t, "group", "describe", "g-interrupt")
+	view = asJSON[[]admin.Group](t, "group", "describe", "g-interrupt")
 	if view[0].State != "Empty" || len(view[0].Members) != 0 || view[0].Offsets[0].CommittedOffset != 3 {
 		t.Errorf("afterwards: %+v", view)
 	}

@@ -1,19 +1,14 @@
 package cli
 
 import (
-	"errors"
+	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/log"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/inspect"
 )
 
 func newLog(e *env) *cobra.Command {
@@ -30,7 +25,7 @@ func newLog(e *env) *cobra.Command {
 }
 
 func newLogDump(e *env) *cobra.Command {
-	var o dumpOptions
+	var o inspect.DumpOptions
 	cmd := &cobra.Command{
 		Use:   "dump FILE|DIR...",
 		Short: "Show what is in the files of a data directory: batches, records, indexes, snapshots, checkpoints",
@@ -51,101 +46,50 @@ is one line.`,
   stele log dump /var/lib/kafka/data/meta.properties`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, paths []string) error {
-			d := &dumper{env: e, fs: vfs.OS(), dumpOptions: o}
-			for _, path := range paths {
-				if err := d.path(path); err != nil {
-					return err
-				}
-			}
-			return d.failure()
+			o.JSON = e.output == "json"
+			return inspect.Dump(e.out, paths, o)
 		},
 	}
-	cmd.Flags().BoolVarP(&o.records, "records", "r", false, "show records too, with keys, values and headers")
+	cmd.Flags().BoolVarP(&o.Records, "records", "r", false, "show records too, with keys, values and headers")
 	return cmd
 }
 
-// partitionDir is how the directory of a partition is named: also while it waits for
-// deletion, or stands apart from what the cluster knows.
-var partitionDir = regexp.MustCompile(`^.+-[0-9]+(\.[0-9a-f]+-(delete|future|stray))?$`)
+func newLogVerify(e *env) *cobra.Command {
+	return &cobra.Command{
+		Use:   "verify DIR...",
+		Short: "Check every invariant of a data directory or of one partition; status 1 if one does not hold",
+		Long: `Check a data directory, or the directory of one partition, Stele's or Kafka's: every
+batch's bytes and records; that offsets rise and leader epochs never fall; that indexes,
+producer snapshots, the index of aborted transactions and the epoch checkpoint agree with
+the batches. Of the metadata log also that every record follows from those before it, that
+each snapshot holds what the log does, and that raft-state and quorum-state fit. Of a data
+directory also meta.properties, its checkpoints, and that its partitions are the ones that
+the metadata knows.
 
-// partitionDirs are the partitions in dir, or dir itself when it is one.
-func partitionDirs(dir string) ([]string, error) {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, err
+The exit status is 0 when all of it holds and 1 when not; then each line names the
+file, the offset, and what is wrong. A directory that a running node has open is checked
+too: what is found is looked for a second time, so that a write under way is no problem.`,
+		Example: `  stele log verify stele-data
+  stele log verify stele-data/orders-0 --output json
+  stele log verify /var/lib/kafka/data`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, dirs []string) error { return e.verify(cmd.Context(), dirs) },
 	}
-	var found []string
-	var own bool
-	for _, entry := range entries {
-		if entry.IsDir() && partitionDir.MatchString(entry.Name()) {
-			found = append(found, filepath.Join(dir, entry.Name()))
-		}
-		own = own || strings.HasSuffix(entry.Name(), ".log")
-	}
-	if own || len(found) == 0 && partitionDir.MatchString(filepath.Base(dir)) {
-		return []string{dir}, nil
-	}
-	return found, nil
 }
 
-// dumpable are the kinds of file that dump reads, by the ends of their names, in the order in which it shows them.
-var dumpable = []string{
-	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState, "raft-state", ".checkpoint",
-	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
-}
-
-func dumpKind(path string) int {
-	base := filepath.Base(path)
-	return slices.IndexFunc(dumpable, func(kind string) bool { return strings.HasSuffix(base, kind) })
-}
-
-// path dumps a file, or every file of a directory that dump knows. Of a data directory those are the files beside the
-// partitions, which are named.
-func (d *dumper) path(path string) error {
-	info, err := os.Stat(path)
+func (e *env) verify(ctx context.Context, dirs []string) error {
+	view, err := inspect.Verify(ctx, dirs, func(line string) { e.printLine("%s", line) })
 	if err != nil {
-		return usagef("log dump: %w", err)
+		return err
 	}
-	if !info.IsDir() {
-		return d.file(path)
-	}
-	entries, err := os.ReadDir(path)
-	if err != nil {
-		return fmt.Errorf("log dump: %w", err)
-	}
-	var names, partitions []string
-	for _, entry := range entries {
-		switch {
-		case entry.IsDir() && partitionDir.MatchString(entry.Name()):
-			partitions = append(partitions, entry.Name())
-		case !entry.IsDir() && dumpKind(entry.Name()) >= 0:
-			names = append(names, entry.Name())
-		}
-	}
-	if len(names) == 0 && len(partitions) > 0 {
-		return usagef("log dump: %s is a data directory: name a partition in it, such as %s", path, filepath.Join(path, partitions[len(partitions)-1]))
-	}
-	if len(names) == 0 {
-		return usagef("log dump: %s holds no file that dump knows: name a data directory, or one of a partition such as stele-data/orders-0", path)
-	}
-	slices.SortStableFunc(names, func(a, b string) int { return dumpKind(a) - dumpKind(b) })
-	for _, name := range names {
-		if err := d.file(filepath.Join(path, name)); err != nil {
+	if e.output == "json" {
+		if err := e.json(view); err != nil {
 			return err
 		}
 	}
-	for _, name := range partitions {
-		if err := d.line(filepath.Join(path, name), "partition", filepath.Join(path, name), map[string]any{}); err != nil {
-			return err
-		}
+	if len(view.Problems) > 0 {
+		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions, strings.Join(dirs, ", "))
 	}
+	e.printLine("%s, every invariant holds", display.Plural(view.Partitions, "partition"))
 	return nil
-}
-
-// failure sums up what could not be read: the rest was shown all the same.
-func (d *dumper) failure() error {
-	if len(d.bad) == 0 {
-		return nil
-	}
-	return errors.Join(d.bad...)
 }

@@ -13,23 +13,23 @@ const (
 	// hold at once is bounded by queued.max.request.bytes; without a limit the collector
 	// would let as much garbage again pile up behind them.
 	memoryFloor = 128 << 20
-	// memoryLook is how often the limit is set anew.
-	memoryLook = 5 * time.Second
+	// memoryInterval is how often the limit is set anew.
+	memoryInterval = 5 * time.Second
 
 	// A node that allocates less than quietBytes between two looks and holds more than half
 	// as much again as is alive, and wasteFloor, gives that back, at most every giveBack: what
 	// a start or a storm took is not kept for the next one.
-	quietBytes = 4 << 20
-	wasteFloor = 8 << 20
-	giveBack   = 30 * time.Second
+	quietBytes      = 4 << 20
+	wasteFloor      = 8 << 20
+	releaseInterval = 30 * time.Second
 )
 
-// tendMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
+// manageMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
 // memoryLimit, until ctx ends. It returns unused memory to the system when the node is idle. GOMEMLIMIT, if set, is
 // left unchanged.
-func tendMemory(ctx context.Context) {
+func manageMemory(ctx context.Context) {
 	limited := os.Getenv("GOMEMLIMIT") != ""
-	ticker := time.NewTicker(memoryLook)
+	ticker := time.NewTicker(memoryInterval)
 	defer ticker.Stop()
 	var m memoryUse
 	var last, given time.Time
@@ -40,7 +40,7 @@ func tendMemory(ctx context.Context) {
 			debug.SetMemoryLimit(min(max(memoryFloor, 2*m.live+64<<20), memoryLimit()/3*2))
 		}
 		now := time.Now()
-		if quiet := !last.IsZero() && m.allocated-before < quietBytes; quiet && m.wasteful() && now.Sub(given) >= giveBack {
+		if ignoreInterrupt := !last.IsZero() && m.allocated-before < quietBytes; ignoreInterrupt && m.wasteful() && now.Sub(given) >= releaseInterval {
 			debug.FreeOSMemory()
 			given = now
 		}

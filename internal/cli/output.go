@@ -3,9 +3,11 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
-	"unicode"
+
+	"github.com/stelelog/stele/internal/display"
 )
 
 // table is what a command shows a person: a header and rows of cells.
@@ -17,7 +19,7 @@ type table struct {
 func (t *table) add(cells ...any) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		row[i] = oneLine(fmt.Sprint(cell))
+		row[i] = display.OneLine(fmt.Sprint(cell))
 	}
 	t.rows = append(t.rows, row)
 }
@@ -45,46 +47,16 @@ func (e *env) json(value any) error {
 	return encoder.Encode(value)
 }
 
-// say writes one line for people; scripts that asked for JSON do not get it.
-func (e *env) say(format string, args ...any) {
+// printLine writes one line for people; scripts that asked for JSON do not get it.
+func (e *env) printLine(format string, args ...any) {
 	if e.output != "json" {
 		for i, arg := range args {
 			if text, ok := arg.(string); ok {
-				args[i] = oneLine(text)
+				args[i] = display.OneLine(text)
 			}
 		}
 		fmt.Fprintf(e.out, format+"\n", args...)
 	}
-}
-
-// oneLine keeps what clients have named from breaking lines or steering the terminal.
-func oneLine(text string) string {
-	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
-}
-
-// joinInts prints a list of ids the way Kafka's tools do: 1,2,3.
-func joinInts(ids []int32) string {
-	texts := make([]string, len(ids))
-	for i, id := range ids {
-		texts[i] = fmt.Sprint(id)
-	}
-	return strings.Join(texts, ",")
-}
-
-// orEmpty makes a list that JSON shows as [], never as null.
-func orEmpty(ids []int32) []int32 {
-	if ids == nil {
-		return []int32{}
-	}
-	return ids
-}
-
-// orDash shows the absent as "-", never as a plausible number.
-func orDash(value int64) string {
-	if value < 0 {
-		return "-"
-	}
-	return fmt.Sprint(value)
 }
 
 // describeEach looks each name up, then shows them all: nothing is printed when one of them fails.
@@ -106,4 +78,14 @@ func describeEach[V any](e *env, names []string, show func(V) error, describe fu
 		}
 	}
 	return nil
+}
+
+// incomplete records what is missing from a command's result; nil errors are ignored. The command prints what it has,
+// and then exits with status 1 and these reasons.
+func (e *env) incomplete(reasons ...error) {
+	for _, err := range reasons {
+		if err != nil && !slices.Contains(e.missing, err.Error()) {
+			e.missing = append(e.missing, err.Error())
+		}
+	}
 }

@@ -2,17 +2,14 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 func newPartition(e *env) *cobra.Command {
@@ -25,14 +22,6 @@ func newPartition(e *env) *cobra.Command {
 	}
 	cmd.AddCommand(newPartitionElect(e), newPartitionHistory(e), newPartitionReassign(e), newPartitionThrottle(e))
 	return cmd
-}
-
-// electionView is what became of one partition.
-type electionView struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	Outcome   string `json:"outcome"` // elected, not needed, or the error's name
-	Message   string `json:"message,omitempty"`
 }
 
 func newPartitionElect(e *env) *cobra.Command {
@@ -58,14 +47,7 @@ had not copied is lost. That is for those whose other replicas will not come bac
 			if err != nil {
 				return err
 			}
-			req := kmsg.NewPtrElectLeadersRequest()
-			if unclean {
-				req.ElectionType = 1
-			}
-			for _, topic := range slices.Sorted(maps.Keys(topics)) {
-				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: topic, Partitions: topics[topic]})
-			}
-			return e.atCluster(cmd, func(ctx context.Context, client *kgo.Client) error { return e.elect(ctx, client, req) })
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error { return e.elect(ctx, client, topics, unclean) })
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "all partitions that are not led by their preferred replica")
@@ -90,29 +72,10 @@ func partitionsByTopic(names []string) (map[string][]int32, error) {
 	return topics, nil
 }
 
-func (e *env) elect(ctx context.Context, client *kgo.Client, req *kmsg.ElectLeadersRequest) error {
-	resp, err := req.RequestWith(ctx, client)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
-	if err != nil {
-		return failed("elect leaders", err)
-	}
-	views := []electionView{}
-	var errs []error
-	for _, topic := range resp.Topics {
-		for _, p := range topic.Partitions {
-			view := electionView{Topic: topic.Topic, Partition: p.Partition, Outcome: "elected", Message: textOf(p.ErrorMessage)}
-			var wrong *kerr.Error
-			switch err := kerr.ErrorForCode(p.ErrorCode); {
-			case err == kerr.ElectionNotNeeded:
-				view.Outcome, view.Message = "not needed", ""
-			case errors.As(err, &wrong):
-				view.Outcome = wrong.Message
-				errs = append(errs, failed(fmt.Sprintf("elect a leader of %s-%d", topic.Topic, p.Partition), err, view.Message))
-			}
-			views = append(views, view)
-		}
+func (e *env) elect(ctx context.Context, client *kgo.Client, topics map[string][]int32, unclean bool) error {
+	views, failures := admin.ElectLeaders(ctx, client, topics, unclean)
+	if views == nil {
+		return failures
 	}
 	t := table{header: []string{"PARTITION", "OUTCOME"}}
 	for _, v := range views {
@@ -121,5 +84,5 @@ func (e *env) elect(ctx context.Context, client *kgo.Client, req *kmsg.ElectLead
 	if err := e.show(views, t); err != nil {
 		return err
 	}
-	return errors.Join(errs...)
+	return failures
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/vbauerster/mpb/v8"
 	"github.com/vbauerster/mpb/v8/decor"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 type produceOptions struct {
@@ -36,7 +39,7 @@ const (
 	batchBytes     = 1 << 20
 	batchOverhead  = 4 << 10 // of a batch with one record, without its headers
 	defaultMaxLine = batchBytes - batchOverhead
-	largestLine    = 96 << 20
+	maxLineLimit   = 96 << 20
 )
 
 func newProduce(e *env) *cobra.Command {
@@ -70,8 +73,8 @@ func newProduce(e *env) *cobra.Command {
 }
 
 func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, error) {
-	if o.maxLine < 1 || o.maxLine > largestLine {
-		return nil, usagef("--max-line-bytes %d: use 1 to %d", o.maxLine, largestLine)
+	if o.maxLine < 1 || o.maxLine > maxLineLimit {
+		return nil, usagef("--max-line-bytes %d: use 1 to %d", o.maxLine, maxLineLimit)
 	}
 	if o.partition < -1 {
 		return nil, usagef("--partition %d: a partition, or -1 to choose by key", o.partition)
@@ -170,12 +173,12 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := d.guard(cmd.Context())
+	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
 
 	var result outcome
 	bar, finish := e.progress("produced")
-	stopSaying := e.saysWhy(ctx, client, o.topic, func() int64 { written, _, _ := result.get(); return written })
+	stopReporting := e.reportStalls(ctx, client, o.topic, func() int64 { written, _, _ := result.get(); return written })
 	scanner := bufio.NewScanner(in)
 	scanner.Buffer(make([]byte, 0, min(64<<10, o.maxLine+1)), o.maxLine+1) // with the end of the line
 	var bad error                                                          // what is wrong with a line: those before it are written
@@ -188,7 +191,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 			result.add(err)
 			bar()
 			if err == nil && o.verbose {
-				e.wrote(r, o.acks != "0")
+				e.printProduced(r, o.acks != "0")
 			}
 			if err != nil {
 				cancel() // what cannot be written will not be written by going on
@@ -199,7 +202,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		}
 	}
 	flushErr := client.Flush(ctx)
-	stopSaying()
+	stopReporting()
 	finish()
 	written, lost, first := result.get()
 	if first != nil {
@@ -210,7 +213,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		if errors.Is(first, kgo.ErrRecordTimeout) {
 			first = fmt.Errorf("%w; `stele topic describe %s` shows partitions without a leader or with too few in sync", first, o.topic)
 		}
-		return d.explain(failed(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic, written, lost), first))
+		return d.Explain(admin.WrapError(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic, written, lost), first))
 	}
 	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
 		bad = fmt.Errorf("a line is longer than %d bytes: raise --max-line-bytes (and the topic's max.message.bytes)", o.maxLine)
@@ -221,7 +224,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		return fmt.Errorf("produce to topic %s: %d records written, then: %w", o.topic, written, bad)
 	}
 	if flushErr != nil {
-		return d.explain(fmt.Errorf("produce to topic %s: interrupted after %d records", o.topic, written))
+		return d.Explain(fmt.Errorf("produce to topic %s: interrupted after %d records", o.topic, written))
 	}
 	if e.output == "json" && o.verbose {
 		return nil // each record has its line
@@ -237,11 +240,11 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	return nil
 }
 
-// wrote tells where a record went: one JSON object a line for scripts. Its offset is known
+// printProduced tells where a record went: one JSON object a line for scripts. Its offset is known
 // only when the broker answered.
-func (e *env) wrote(r *kgo.Record, answered bool) {
+func (e *env) printProduced(r *kgo.Record, responded bool) {
 	offset := &r.Offset
-	if !answered {
+	if !responded {
 		offset = nil
 	}
 	if e.output == "json" {
@@ -253,10 +256,10 @@ func (e *env) wrote(r *kgo.Record, answered bool) {
 		return
 	}
 	if offset == nil {
-		e.say("%s-%d offset -", r.Topic, r.Partition)
+		e.printLine("%s-%d offset -", r.Topic, r.Partition)
 		return
 	}
-	e.say("%s-%d offset %d", r.Topic, r.Partition, *offset)
+	e.printLine("%s-%d offset %d", r.Topic, r.Partition, *offset)
 }
 
 // fill turns a line into key and value.
@@ -294,4 +297,41 @@ func (e *env) progress(what string) (step, finish func()) {
 func isTerminal(file *os.File) bool {
 	info, err := file.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+const (
+	// stuckAfter is how long nothing may come back before a command says what it waits for, and stuckAgain how long it
+	// then is silent.
+	stuckAfter = 3 * time.Second
+	stuckAgain = 30 * time.Second
+)
+
+// reportStalls tells on standard error what a producer waits for while no record is written, until the function it returns is
+// called. progress is how many have been.
+func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string, progress func() int64) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		last, since, reported := progress(), time.Now(), time.Time{}
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(stuckAfter / 6):
+			}
+			if n := progress(); n != last || client.BufferedProduceRecords() == 0 {
+				last, since = n, time.Now()
+				continue
+			}
+			if time.Since(since) < stuckAfter || time.Since(reported) < stuckAgain {
+				continue
+			}
+			reported = time.Now()
+			if why := admin.DiagnoseProduceStall(ctx, client, topic); why != "" && ctx.Err() == nil {
+				fmt.Fprintf(e.err, "waiting: %s\n", why)
+			}
+		}
+	}()
+	return func() { cancel(); <-done }
 }

@@ -17,18 +17,18 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// trio is three nodes in this process that form one cluster.
-type trio struct {
+// cluster is three nodes in this process that form one cluster.
+type cluster struct {
 	t     *testing.T
 	dir   string
 	ports map[int]int // of controller listeners
 	nodes map[int]*node
-	// apart: nodes 1 to 3 are controllers only, those from 11 on brokers only.
-	apart bool
+	// separateRoles: nodes 1 to 3 are controllers only, those from 11 on brokers only.
+	separateRoles bool
 }
 
-func newTrio(t *testing.T) *trio {
-	tr := &trio{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node{}}
+func newTrio(t *testing.T) *cluster {
+	tr := &cluster{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node{}}
 	for i := 1; i <= 3; i++ {
 		tr.ports[i] = freePort(t)
 	}
@@ -45,7 +45,7 @@ func freePort(t *testing.T) int {
 	return port
 }
 
-func (tr *trio) voters() string {
+func (tr *cluster) voters() string {
 	var parts []string
 	for i := 1; i <= 3; i++ {
 		parts = append(parts, fmt.Sprintf("%d@127.0.0.1:%d", i, tr.ports[i]))
@@ -53,16 +53,16 @@ func (tr *trio) voters() string {
 	return strings.Join(parts, ",")
 }
 
-func (tr *trio) dataDir(i int) string { return filepath.Join(tr.dir, fmt.Sprint(i)) }
+func (tr *cluster) dataDir(i int) string { return filepath.Join(tr.dir, fmt.Sprint(i)) }
 
 // try starts node i and waits until it is ready; its log goes to w.
-func (tr *trio) try(ctx context.Context, i int, w *bytes.Buffer, set ...string) error {
+func (tr *cluster) try(ctx context.Context, i int, w *bytes.Buffer, set ...string) error {
 	role := fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:%d", tr.ports[i])
 	switch {
-	case tr.apart && i > 10:
+	case tr.separateRoles && i > 10:
 		set = append([]string{"process.roles=broker"}, set...)
 		role = "listeners=PLAINTEXT://127.0.0.1:0"
-	case tr.apart:
+	case tr.separateRoles:
 		set = append([]string{"process.roles=controller"}, set...)
 		role = fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[i])
 	}
@@ -86,18 +86,18 @@ func (tr *trio) try(ctx context.Context, i int, w *bytes.Buffer, set ...string) 
 }
 
 // start starts the nodes named, all at a time.
-func (tr *trio) start(ids ...int) {
+func (tr *cluster) start(ids ...int) {
 	tr.t.Helper()
 	tr.startWith(nil, ids...)
 }
 
 // startWith is start with settings.
-func (tr *trio) startWith(set []string, ids ...int) {
+func (tr *cluster) startWith(set []string, ids ...int) {
 	tr.t.Helper()
 	ctx, cancel := context.WithTimeout(tr.t.Context(), 30*time.Second)
 	defer cancel()
 	var wg sync.WaitGroup
-	started := make([]*trio, len(ids))
+	started := make([]*cluster, len(ids))
 	errs := make([]error, len(ids))
 	for k, i := range ids {
 		one := *tr
@@ -114,20 +114,20 @@ func (tr *trio) startWith(set []string, ids ...int) {
 	}
 }
 
-func (tr *trio) stop(i int) {
+func (tr *cluster) stop(i int) {
 	tr.nodes[i].stop()
 	delete(tr.nodes, i)
 }
 
 // awaitFenced waits until no broker that runs sends clients to one that was stopped.
-func (tr *trio) awaitFenced(id int32) {
+func (tr *cluster) awaitFenced(id int32) {
 	tr.t.Helper()
 	for i, n := range tr.nodes {
 		until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool { b, _ := n.broker.Image().Broker(id); return b.Fenced })
 	}
 }
 
-func (tr *trio) stopAll() {
+func (tr *cluster) stopAll() {
 	var wg sync.WaitGroup
 	for _, n := range tr.nodes {
 		wg.Go(n.stop)
@@ -136,7 +136,7 @@ func (tr *trio) stopAll() {
 	clear(tr.nodes)
 }
 
-func (tr *trio) bootstrap() string {
+func (tr *cluster) bootstrap() string {
 	var addrs []string
 	for _, n := range tr.nodes {
 		addrs = append(addrs, n.server.Addr("PLAINTEXT").String())
@@ -144,7 +144,7 @@ func (tr *trio) bootstrap() string {
 	return strings.Join(addrs, ",")
 }
 
-func (tr *trio) ok(args ...string) string {
+func (tr *cluster) ok(args ...string) string {
 	tr.t.Helper()
 	r := runAt(tr.bootstrap(), "", args...)
 	if r.status != 0 {
@@ -154,7 +154,7 @@ func (tr *trio) ok(args ...string) string {
 }
 
 // leader is the node that is the active controller.
-func (tr *trio) leader() int {
+func (tr *cluster) leader() int {
 	tr.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	for time.Now().Before(deadline) {
@@ -245,7 +245,7 @@ func TestThreeNodesReplicate(t *testing.T) {
 }
 
 // outOfSync counts the partitions of a topic with less than three replicas in sync.
-func (tr *trio) outOfSync(topic string) (n int) {
+func (tr *cluster) outOfSync(topic string) (n int) {
 	tr.t.Helper()
 	t, ok := tr.nodes[tr.leader()].host.Committed().Topic(topic)
 	if !ok {
@@ -461,14 +461,5 @@ func TestQuorumSettingsThatCannotWork(t *testing.T) {
 	}
 	if entries, err := os.ReadDir(tr.dataDir(1)); err == nil && len(entries) > 0 {
 		t.Errorf("left behind: %v", entries)
-	}
-}
-
-// A voter is not removed when the rest that answer would be no majority; the silent one itself is.
-func TestRemovalKeepsAMajority(t *testing.T) {
-	t.Parallel()
-	voters := []voterView{{Node: 1, heard: 60_000}, {Node: 2, heard: 59_900}, {Node: 3, heard: 45_000}}
-	if live, dead := checkMajorityWithout(voters, 2), checkMajorityWithout(voters, 3); live == nil || dead != nil {
-		t.Errorf("the live one: %v; the dead one: %v", live, dead)
 	}
 }

@@ -6,80 +6,30 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
-// quotaEntity is whose quotas a command means. A name that was not given is not part of it; of those that were,
-// an empty one stands for the default of its kind.
-type quotaEntity struct {
-	user, clientID, ip string
-	given              []string // types, in the order of Kafka's names
+func quotaEntityFlags(q *admin.QuotaEntity, cmd *cobra.Command) {
+	cmd.Flags().StringVarP(&q.User, "user", "u", "", "quotas of this user; '' for all users that have none of their own")
+	cmd.Flags().StringVarP(&q.ClientID, "client-id", "c", "", "quotas of this client id; '' for all that have none of their own")
+	cmd.Flags().StringVar(&q.IP, "ip", "", "quotas of this address; '' for all that have none of their own")
 }
 
-func (q *quotaEntity) flags(cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&q.user, "user", "u", "", "quotas of this user; '' for all users that have none of their own")
-	cmd.Flags().StringVarP(&q.clientID, "client-id", "c", "", "quotas of this client id; '' for all that have none of their own")
-	cmd.Flags().StringVar(&q.ip, "ip", "", "quotas of this address; '' for all that have none of their own")
-}
-
-func (q *quotaEntity) check(cmd *cobra.Command) error {
-	q.given = nil
+func checkQuotaEntity(q *admin.QuotaEntity, cmd *cobra.Command) error {
+	q.Types = nil
 	for _, flag := range []string{"user", "client-id", "ip"} {
 		if cmd.Flags().Changed(flag) {
-			q.given = append(q.given, flag)
+			q.Types = append(q.Types, flag)
 		}
 	}
-	if len(q.given) > 1 && slices.Contains(q.given, "ip") {
+	if len(q.Types) > 1 && slices.Contains(q.Types, "ip") {
 		return usagef("%s: --ip stands alone: addresses have quotas of their own", shortPath(cmd))
 	}
 	return nil
-}
-
-func (q *quotaEntity) name(kind string) string {
-	return map[string]string{"user": q.user, "client-id": q.clientID, "ip": q.ip}[kind]
-}
-
-func (q *quotaEntity) entity() kadm.ClientQuotaEntity {
-	var entity kadm.ClientQuotaEntity
-	for _, kind := range q.given {
-		part := kadm.ClientQuotaEntityComponent{Type: kind}
-		if name := q.name(kind); name != "" {
-			part.Name = &name
-		}
-		entity = append(entity, part)
-	}
-	return entity
-}
-
-func (q *quotaEntity) filter() []kadm.DescribeClientQuotaComponent {
-	var filter []kadm.DescribeClientQuotaComponent
-	for _, kind := range q.given {
-		m := kadm.DescribeClientQuotaComponent{Type: kind, MatchType: kmsg.QuotasMatchTypeDefault}
-		if name := q.name(kind); name != "" {
-			m.MatchName, m.MatchType = &name, kmsg.QuotasMatchTypeExact
-		}
-		filter = append(filter, m)
-	}
-	return filter
-}
-
-// entityText shows an entity: user=ann,client-id=<default>.
-func entityText(entity kadm.ClientQuotaEntity) string {
-	var parts []string
-	for _, part := range entity {
-		name := "<default>"
-		if part.Name != nil {
-			name = *part.Name
-		}
-		parts = append(parts, part.Type+"="+name)
-	}
-	slices.Sort(parts)
-	slices.Reverse(parts) // user before client-id
-	return strings.Join(parts, ",")
 }
 
 func newQuota(e *env) *cobra.Command {
@@ -104,7 +54,7 @@ type quotaView struct {
 }
 
 func newQuotaList(e *env) *cobra.Command {
-	var of quotaEntity
+	var of admin.QuotaEntity
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List quotas, all of them or those of an entity",
@@ -113,25 +63,25 @@ func newQuotaList(e *env) *cobra.Command {
   stele quota list --user '' --client-id ''`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := of.check(cmd); err != nil {
+			if err := checkQuotaEntity(&of, cmd); err != nil {
 				return err
 			}
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				found, err := admin.DescribeClientQuotas(ctx, false, of.filter())
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				found, err := adm.DescribeClientQuotas(ctx, false, of.Filter())
 				if err != nil {
-					return failed("list quotas", err)
+					return admin.WrapError("list quotas", err)
 				}
 				return e.showQuotas(found)
 			})
 		},
 	}
-	of.flags(cmd)
+	quotaEntityFlags(&of, cmd)
 	return cmd
 }
 
 func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 	slices.SortFunc(found, func(a, b kadm.DescribedClientQuota) int {
-		return strings.Compare(entityText(a.Entity), entityText(b.Entity))
+		return strings.Compare(admin.EntityText(a.Entity), admin.EntityText(b.Entity))
 	})
 	views := []quotaView{}
 	t := table{header: []string{"ENTITY", "QUOTA", "VALUE"}}
@@ -146,7 +96,7 @@ func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 		slices.SortFunc(quota.Values, func(a, b kadm.ClientQuotaValue) int { return strings.Compare(a.Key, b.Key) })
 		for _, value := range quota.Values {
 			view.Quotas[value.Key] = value.Value
-			t.add(entityText(quota.Entity), value.Key, strconv.FormatFloat(value.Value, 'f', -1, 64))
+			t.add(admin.EntityText(quota.Entity), value.Key, strconv.FormatFloat(value.Value, 'f', -1, 64))
 		}
 		views = append(views, view)
 	}
@@ -154,7 +104,7 @@ func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 }
 
 func newQuotaSet(e *env) *cobra.Command {
-	var of quotaEntity
+	var of admin.QuotaEntity
 	var removals []string
 	var dryRun bool
 	cmd := &cobra.Command{
@@ -171,22 +121,22 @@ Quotas are stored. This version does not hold clients to them yet.`,
   stele quota set --user '' --delete producer_byte_rate
   stele quota set --ip 10.0.0.7 connection_creation_rate=20`,
 		RunE: func(cmd *cobra.Command, settings []string) error {
-			if err := of.check(cmd); err != nil {
+			if err := checkQuotaEntity(&of, cmd); err != nil {
 				return err
 			}
-			if len(of.given) == 0 {
+			if len(of.Types) == 0 {
 				return usagef("quota set: whose? give --user, --client-id, both, or --ip")
 			}
 			ops, err := quotaOps(settings, removals)
 			if err != nil {
 				return err
 			}
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				return e.setQuotas(ctx, admin, of, ops, dryRun)
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				return e.setQuotas(ctx, adm, of, ops, dryRun)
 			})
 		},
 	}
-	of.flags(cmd)
+	quotaEntityFlags(&of, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "quota to remove, by name; may be repeated")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "let the cluster check the change without making it")
 	return cmd
@@ -211,56 +161,18 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 	return ops, nil
 }
 
-func (e *env) setQuotas(ctx context.Context, admin *kadm.Client, of quotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool) error {
-	alter := admin.AlterClientQuotas
-	if dryRun {
-		alter = admin.ValidateAlterClientQuotas
+func (e *env) setQuotas(ctx context.Context, adm *kadm.Client, of admin.QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool) error {
+	if err := admin.AlterQuotas(ctx, adm, of, ops, dryRun); err != nil {
+		return err
 	}
-	text := entityText(of.entity())
-	results, err := alter(ctx, []kadm.AlterClientQuotaEntry{{Entity: of.entity(), Ops: ops}})
-	if err != nil {
-		return failed("change the quotas of "+text, err)
-	}
-	for _, result := range results {
-		if result.Err != nil {
-			return failed("change the quotas of "+text, result.Err, result.ErrMessage)
-		}
-	}
+	text := admin.EntityText(of.Entity())
 	if dryRun {
 		if e.output == "json" {
 			return e.done("checked", text)
 		}
-		e.say("the change of %s is valid; nothing was changed (--dry-run)", text)
+		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", text)
 		return nil
 	}
-	awaitQuotas(ctx, admin, of, ops)
 	fmt.Fprintln(e.err, "note: quotas are stored, and clients are not held to them yet")
 	return e.done("changed", text)
-}
-
-// awaitQuotas waits, for a second at most, until the broker that is asked has read the change.
-func awaitQuotas(ctx context.Context, admin *kadm.Client, of quotaEntity, ops []kadm.AlterClientQuotaOp) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	for {
-		shown := map[string]float64{}
-		found, err := admin.DescribeClientQuotas(ctx, true, of.filter())
-		for _, quota := range found {
-			for _, value := range quota.Values {
-				shown[value.Key] = value.Value
-			}
-		}
-		pending := slices.ContainsFunc(ops, func(op kadm.AlterClientQuotaOp) bool {
-			value, ok := shown[op.Key]
-			return ok == op.Remove || ok && value != op.Value
-		})
-		if err == nil && !pending {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
 }

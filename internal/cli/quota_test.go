@@ -3,6 +3,8 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 // Quotas are set, listed by whom they are for, checked without a change, and removed; whoever sets one is told
@@ -54,7 +56,7 @@ func TestClusterLogDirs(t *testing.T) {
 	if out := ok(t, "", "cluster", "log-dirs", "--replicas"); !strings.Contains(out, "t-dirs") {
 		t.Errorf("%s", out)
 	}
-	views := asJSON[[]logDirView](t, "cluster", "log-dirs")
+	views := asJSON[[]admin.LogDir](t, "cluster", "log-dirs")
 	if len(views) != 1 || views[0].Broker != 1 || views[0].Total <= views[0].Usable || views[0].Usable <= 0 || views[0].Size <= 0 {
 		t.Fatalf("%+v", views)
 	}

@@ -3,14 +3,16 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
-	"maps"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
 )
 
 func newPartitionReassign(e *env) *cobra.Command {
@@ -28,32 +30,35 @@ and every command can be repeated.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newReassignPlanCommand(e), newReassignList(e),
-		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end", (*mover).execute),
-		newReassignRun(e, "undo", "Move every partition of a plan back to where it was, finished or not", (*mover).undo),
-		newReassignStep(e, "pause", "Stop copying and keep what is copied; execute resumes", (*mover).pause),
-		newReassignStep(e, "cancel", "Give up the moves that are not finished; finished ones stay", (*mover).cancel),
-		newReassignStep(e, "verify", "Check that a plan is done (exit status 1 if not), and then remove its throttle", (*mover).verify))
+		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end", (*admin.Reassigner).Execute),
+		newReassignRun(e, "undo", "Move every partition of a plan back to where it was, finished or not", (*admin.Reassigner).Undo),
+		newReassignStep(e, "pause", "Stop copying and keep what is copied; execute resumes",
+			"paused; the command that started it, execute or undo, resumes it", (*admin.Reassigner).Pause),
+		newReassignStep(e, "cancel", "Give up the moves that are not finished; finished ones stay",
+			"cancelled; partitions that were done stay where they are", (*admin.Reassigner).Cancel),
+		newReassignStep(e, "verify", "Check that a plan is done (exit status 1 if not), and then remove its throttle",
+			planDone, (*admin.Reassigner).Verify))
 	return cmd
 }
 
-// withMover runs work without a time limit of its own: a move may take days.
-func (e *env) withMover(cmd *cobra.Command, work func(context.Context, *mover) error) error {
+// withReassigner runs work without a time limit of its own: a move may take days.
+func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *admin.Reassigner) error) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	r := &mover{env: e, client: client, admin: kadm.NewClient(client)}
+	r := admin.NewReassigner(client, func(line string) { fmt.Fprintln(e.err, line) })
 	// Only the first request tells of a wrong address. Later, a broker that is down may be the very reason for the move.
 	if err := client.Ping(cmd.Context()); err != nil {
-		return d.explain(err)
+		return d.Explain(err)
 	}
 	return work(cmd.Context(), r)
 }
 
 func newReassignPlanCommand(e *env) *cobra.Command {
-	var goal placementGoal
-	var throttle copyRate
+	var goal admin.PlacementGoal
+	var throttle admin.Rate
 	var from, save string
 	cmd := &cobra.Command{
 		Use:   "plan [TOPIC...]",
@@ -68,25 +73,25 @@ combined. A new replica goes to the rack with the fewest of its partition, and t
   stele partition reassign plan --reassignment-json-file kafka.json --save plan.json`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			switch hasGoal := len(goal.drain) > 0 || goal.balance || goal.factor != 0; {
-			case goal.factor < 1 && cmd.Flags().Changed("replication-factor"):
-				return usagef("--replication-factor %d: a partition needs at least one replica", goal.factor)
+			switch hasGoal := len(goal.Drain) > 0 || goal.Balance || goal.Factor != 0; {
+			case goal.Factor < 1 && cmd.Flags().Changed("replication-factor"):
+				return usagef("--replication-factor %d: a partition needs at least one replica", goal.Factor)
 			case from != "" && (hasGoal || len(topics) > 0):
 				return usagef("--reassignment-json-file says where everything goes: give no topics and no other goal with it")
 			case from == "" && !hasGoal:
 				return usagef("partition reassign plan: say what you want: --drain BROKER, --balance, --replication-factor N or --reassignment-json-file FILE")
 			}
-			propose := func(l *layout) ([]partitionMove, error) { return l.placeTopics(topics, goal) }
+			propose := func(l *admin.Layout) ([]admin.Move, error) { return l.PlaceTopics(topics, goal) }
 			if from != "" {
 				given, err := readReassignPlan(from)
 				if err != nil {
 					return err
 				}
-				topics, throttle = given.topics(), cmp.Or(throttle, given.Throttle)
-				propose = func(l *layout) ([]partitionMove, error) { return l.locate(given.Partitions) }
+				topics, throttle = given.Topics(), cmp.Or(throttle, given.Throttle)
+				propose = func(l *admin.Layout) ([]admin.Move, error) { return l.Locate(given.Partitions) }
 			}
-			return e.withMover(cmd, func(ctx context.Context, r *mover) error {
-				l, err := readLayout(ctx, r.client, topics)
+			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+				l, err := r.Layout(ctx, topics)
 				if err != nil {
 					return err
 				}
@@ -94,72 +99,37 @@ combined. A new replica goes to the rack with the fewest of its partition, and t
 				if err != nil {
 					return err
 				}
-				return e.offerPlan(l, newReassignPlan(moves, throttle), save)
+				return e.offerPlan(l, admin.NewPlan(moves, throttle), save)
 			})
 		},
 	}
 	flags := cmd.Flags()
-	flags.Int32SliceVar(&goal.drain, "drain", nil, "move all replicas off these `brokers`, comma separated")
-	flags.BoolVar(&goal.balance, "balance", false, "even out the number of replicas and of preferred leaders on each broker")
-	flags.IntVar(&goal.factor, "replication-factor", 0, "give each partition this many replicas")
+	flags.Int32SliceVar(&goal.Drain, "drain", nil, "move all replicas off these `brokers`, comma separated")
+	flags.BoolVar(&goal.Balance, "balance", false, "even out the number of replicas and of preferred leaders on each broker")
+	flags.IntVar(&goal.Factor, "replication-factor", 0, "give each partition this many replicas")
 	flags.StringVar(&from, "reassignment-json-file", "", "take the replicas from a `file` of kafka-reassign-partitions.sh")
 	flags.Var(&throttle, "throttle", "bytes a second that each broker may send and receive for the moves, such as 50MB")
 	flags.StringVar(&save, "save", "", "write the plan to this new `file`, for execute")
 	return cmd
 }
 
-// placeTopics is place, after a look for names that are mistyped.
-func (l *layout) placeTopics(topics []string, goal placementGoal) ([]partitionMove, error) {
-	for _, topic := range topics {
-		if _, ok := l.partitions[kafka.TopicPartition{Topic: topic, Partition: 0}]; !ok {
-			return nil, fmt.Errorf("there is no topic %s; `stele topic list` shows those that exist", topic)
-		}
-	}
-	holders := l.shares(reassignPlan{})
-	for _, id := range goal.drain {
-		if _, running := l.brokers[id]; !running && holders[id] == nil {
-			return nil, fmt.Errorf("broker %d is not running and has no replicas to drain; `stele cluster describe` lists the brokers", id)
-		}
-	}
-	return l.place(goal)
-}
-
-// locate fills in where the partitions are now.
-func (l *layout) locate(moves []partitionMove) ([]partitionMove, error) {
-	for i, m := range moves {
-		p, ok := l.partitions[m.id()]
-		if !ok {
-			return nil, fmt.Errorf("there is no partition %s; `stele topic describe %s` shows those that exist", m, m.Topic)
-		}
-		moves[i].Before = p.replicas
-	}
-	return moves, nil
-}
-
 // offerPlan shows a new plan, and saves it if there is a path.
-func (e *env) offerPlan(l *layout, plan reassignPlan, path string) error {
-	for _, m := range plan.Partitions {
-		if _, ok := l.moving[m.id()]; ok {
-			return fmt.Errorf("%s is being reassigned: wait for that or cancel it; `stele partition reassign list` shows how far it is", m)
-		}
+func (e *env) offerPlan(l *admin.Layout, plan admin.Plan, path string) error {
+	if err := l.CheckIdle(plan); err != nil {
+		return err
 	}
 	next := "add --save FILE to keep this plan for `stele partition reassign execute`"
 	if path != "" {
-		if err := plan.save(path); err != nil {
+		if err := savePlan(plan, path); err != nil {
 			return err
 		}
 		next = "to start: stele partition reassign execute " + path
 	}
-	err := e.showPlan(l.view(plan))
+	err := e.showPlan(l.Status(plan))
 	if len(plan.Partitions) > 0 {
-		e.say("nothing was changed; %s", next)
+		e.printLine("nothing was changed; %s", next)
 	}
 	return err
-}
-
-// inProgress is all reassignments in progress as a plan, whoever started them.
-func (l *layout) inProgress() reassignPlan {
-	return reassignPlan{Partitions: slices.SortedFunc(maps.Values(l.moving), compareMoves)}
 }
 
 func newReassignList(e *env) *cobra.Command {
@@ -170,26 +140,28 @@ func newReassignList(e *env) *cobra.Command {
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.withMover(cmd, func(ctx context.Context, r *mover) error {
-				l, err := readLayout(ctx, r.client, nil)
+			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+				l, err := r.Layout(ctx, nil)
 				if err != nil {
 					return err
 				}
-				for _, m := range l.inProgress().Partitions {
-					if l.size(m) < 0 {
+				for _, m := range l.InProgress().Partitions {
+					if l.Size(m) < 0 {
 						e.incomplete(fmt.Errorf("the progress of %s is unknown: no leader reported its size", m))
 					}
 				}
-				return e.showMoves(l.view(l.inProgress()))
+				return e.showMoves(l.Status(l.InProgress()))
 			})
 		},
 	}
 }
 
 // planStep does something about a saved plan, in a cluster that has the layout.
-type planStep func(*mover, context.Context, *layout, reassignPlan) error
+type planStep func(*admin.Reassigner, context.Context, *admin.Layout, admin.Plan) (*admin.PlanStatus, error)
 
-func newReassignStep(e *env, name, short string, step planStep) *cobra.Command {
+const planDone = "done: every partition is where the plan wants it, new replicas are in sync, and none is throttled"
+
+func newReassignStep(e *env, name, short, success string, step planStep) *cobra.Command {
 	return &cobra.Command{
 		Use:               name + " PLAN",
 		Short:             short,
@@ -201,15 +173,24 @@ func newReassignStep(e *env, name, short string, step planStep) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if slices.ContainsFunc(plan.Partitions, func(m partitionMove) bool { return len(m.Before) == 0 }) {
+			if slices.ContainsFunc(plan.Partitions, func(m admin.Move) bool { return len(m.Before) == 0 }) {
 				return usagef("%s does not say where the partitions were before: make a plan of it with `stele partition reassign plan --reassignment-json-file %[1]s --save FILE`", args[0])
 			}
-			return e.withMover(cmd, func(ctx context.Context, r *mover) error {
-				l, err := readLayout(ctx, r.client, plan.topics())
+			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+				l, err := r.Layout(ctx, plan.Topics())
 				if err != nil {
 					return err
 				}
-				return step(r, ctx, l, plan)
+				status, err := step(r, ctx, l, plan)
+				if status != nil {
+					err = errors.Join(e.showMoves(*status), err)
+				}
+				if err == nil && r.NoWait {
+					e.printLine("started; run this again without --no-wait to see it to its end and remove the throttle")
+				} else if err == nil {
+					e.printLine("%s", success)
+				}
+				return err
 			})
 		},
 	}
@@ -217,17 +198,77 @@ func newReassignStep(e *env, name, short string, step planStep) *cobra.Command {
 
 // newReassignRun is a step that copies data.
 func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
-	var throttle copyRate
+	var throttle admin.Rate
 	var noWait bool
 	var cmd *cobra.Command
-	cmd = newReassignStep(e, name, short, func(r *mover, ctx context.Context, l *layout, plan reassignPlan) error {
+	cmd = newReassignStep(e, name, short, planDone, func(r *admin.Reassigner, ctx context.Context, l *admin.Layout, plan admin.Plan) (*admin.PlanStatus, error) {
 		if cmd.Flags().Changed("throttle") {
 			plan.Throttle = throttle
 		}
-		r.noWait = noWait
+		r.NoWait = noWait
 		return step(r, ctx, l, plan)
 	})
 	cmd.Flags().Var(&throttle, "throttle", "bytes a second for each broker instead of the plan's, such as 50MB, or off")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return when the moves have started")
 	return cmd
+}
+
+func readReassignPlan(path string) (admin.Plan, error) {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return admin.Plan{}, usagef("read the plan: %w", err)
+	}
+	plan, err := admin.ParsePlan(text)
+	if err != nil {
+		return plan, usagef("%s is no reassignment plan: %w", path, err)
+	}
+	return plan, nil
+}
+
+// savePlan never overwrites a file: an earlier plan is the only record of how to undo it.
+func savePlan(p admin.Plan, path string) error {
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if errors.Is(err, os.ErrExist) {
+		return fmt.Errorf("%s exists, and may be needed to undo an earlier plan: remove it, or --save under another name", path)
+	}
+	if err != nil {
+		return fmt.Errorf("save the plan: %w", err)
+	}
+	encoder := json.NewEncoder(file)
+	encoder.SetIndent("", "  ")
+	return errors.Join(encoder.Encode(p), file.Close())
+}
+
+// showMoves prints each partition of a plan with its state.
+func (e *env) showMoves(v admin.PlanStatus) error {
+	t := table{header: []string{"PARTITION", "FROM", "TO", "SIZE", "TO COPY", "STATE"}}
+	for _, m := range v.Partitions {
+		t.add(m, display.IDs(m.Before), display.IDs(m.Replicas), display.Bytes(m.Size), display.Bytes(m.ToCopy), m.State)
+	}
+	err := e.show(v, t)
+	for _, warning := range v.Warnings {
+		e.printLine("warning: %s", warning)
+	}
+	return err
+}
+
+// showPlan prints the moves, their effect on each broker, and the estimate.
+func (e *env) showPlan(v admin.PlanStatus) error {
+	if len(v.Partitions) == 0 && e.output != "json" {
+		e.printLine("nothing has to move")
+		return nil
+	}
+	if err := e.showMoves(v); err != nil || e.output == "json" {
+		return err
+	}
+	change := func(before, after any) string { return fmt.Sprintf("%v -> %v", before, after) }
+	t := table{header: []string{"BROKER", "REPLICAS", "LEADERS", "SIZE", "RECEIVES", "SENDS"}}
+	for _, b := range v.Brokers {
+		t.add(b.Broker, change(b.Before.Replicas, b.After.Replicas), change(b.Before.Leaders, b.After.Leaders),
+			change(display.Bytes(b.Before.Bytes), display.Bytes(b.After.Bytes)), display.Bytes(b.Receives), display.Bytes(b.Sends))
+	}
+	e.printLine("")
+	err := e.show(v, t)
+	e.printLine("\n%s to move, %s to copy; %s", display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy), v.Estimate())
+	return err
 }

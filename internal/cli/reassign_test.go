@@ -13,11 +13,13 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 // movingTopic is a topic of three partitions with two replicas each on three nodes, and a producer that numbers its records.
 type movingTopic struct {
-	*trio
+	*cluster
 	client  *kgo.Client
 	written int
 }
@@ -25,7 +27,7 @@ type movingTopic struct {
 const movingName = "moving"
 
 func newMovingTopic(t *testing.T) *movingTopic {
-	m := &movingTopic{trio: newTrio(t)}
+	m := &movingTopic{cluster: newTrio(t)}
 	m.startWith([]string{"replica.fetch.max.bytes=20000", "replica.fetch.wait.max.ms=100"}, 1, 2, 3)
 	m.ok("topic", "create", movingName, "--partitions", "3", "--replication-factor", "2")
 	var err error
@@ -80,7 +82,7 @@ func (m *movingTopic) underLoad(work func()) {
 }
 
 // view runs a command of `stele partition` that shows a plan.
-func (m *movingTopic) view(args ...string) (v planView) {
+func (m *movingTopic) view(args ...string) (v admin.PlanStatus) {
 	m.t.Helper()
 	out := m.ok(append([]string{"partition", "-o", "json"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &v); err != nil {
@@ -89,13 +91,13 @@ func (m *movingTopic) view(args ...string) (v planView) {
 	return v
 }
 
-func (m *movingTopic) refused(words string, args ...string) {
+func (m *movingTopic) rejected(words string, args ...string) {
 	m.t.Helper()
 	check(m.t, runAt(m.bootstrap(), "", append([]string{"partition"}, args...)...), exitFailed, args, words)
 }
 
 // awaitPlaces waits until every running broker has the replicas that a plan leads to, on disk too, and no throttle is left.
-func (m *movingTopic) awaitPlaces(plan reassignPlan) {
+func (m *movingTopic) awaitPlaces(plan admin.Plan) {
 	m.t.Helper()
 	until(m.t, "replicas are where they belong", func() bool {
 		for id, n := range m.nodes {
@@ -115,7 +117,7 @@ func (m *movingTopic) awaitPlaces(plan reassignPlan) {
 }
 
 // plan makes and saves a plan.
-func (m *movingTopic) plan(args ...string) (string, reassignPlan, planView) {
+func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus) {
 	m.t.Helper()
 	path := filepath.Join(m.t.TempDir(), "plan.json")
 	v := m.view(append([]string{"reassign", "plan", "--save", path}, args...)...)
@@ -136,10 +138,10 @@ func TestReassignUnderLoad(t *testing.T) {
 		t.Fatalf("%+v", v)
 	}
 	m.underLoad(func() {
-		m.refused("the plan is not done", "reassign", "verify", path)
+		m.rejected("the plan is not done", "reassign", "verify", path)
 		m.view("reassign", "execute", path, "--no-wait")
 		until(t, "copying has begun", func() bool { return m.view("reassign", "list").ToCopy < v.ToCopy })
-		m.refused("is being reassigned", "reassign", "plan", "--replication-factor", "1")
+		m.rejected("is being reassigned", "reassign", "plan", "--replication-factor", "1")
 
 		m.view("reassign", "pause", path)
 		until(t, "the pause shows", func() bool { return strings.Contains(m.ok("partition", "throttle"), "paused") })
@@ -148,7 +150,7 @@ func TestReassignUnderLoad(t *testing.T) {
 		}
 		m.awaitStandstill(plan.Partitions[0])
 		m.view("reassign", "cancel", path)
-		m.awaitPlaces(plan.reversed())
+		m.awaitPlaces(plan.Reversed())
 
 		began := time.Now()
 		m.view("reassign", "execute", path, "--throttle", "800kB")
@@ -161,15 +163,15 @@ func TestReassignUnderLoad(t *testing.T) {
 		m.view("reassign", "undo", path, "--no-wait")
 		m.view("reassign", "pause", path)
 		m.view("throttle", "off", "--execute")
-		m.awaitPlaces(plan.reversed())
+		m.awaitPlaces(plan.Reversed())
 	})
 }
 
 // awaitStandstill waits until a new replica has not grown for longer than any pause of a throttle that lets something pass.
-func (m *movingTopic) awaitStandstill(move partitionMove) {
+func (m *movingTopic) awaitStandstill(move admin.Move) {
 	size, since := int64(-1), time.Now()
 	until(m.t, "copying stands still", func() bool {
-		info, err := os.Stat(filepath.Join(m.dataDir(int(move.added()[0])), move.String(), "00000000000000000000.log"))
+		info, err := os.Stat(filepath.Join(m.dataDir(int(move.Added()[0])), move.String(), "00000000000000000000.log"))
 		if err == nil && info.Size() != size {
 			size, since = info.Size(), time.Now()
 		}
@@ -182,7 +184,7 @@ func (m *movingTopic) awaitStandstill(move partitionMove) {
 func TestReassignGoals(t *testing.T) {
 	t.Parallel()
 	m := newMovingTopic(t)
-	carryOut := func(args ...string) planView {
+	carryOut := func(args ...string) admin.PlanStatus {
 		t.Helper()
 		path, plan, v := m.plan(args...)
 		m.view("reassign", "execute", path)
@@ -196,14 +198,14 @@ func TestReassignGoals(t *testing.T) {
 		t.Fatal(err)
 	}
 	check(t, runAt(m.bootstrap(), "", "partition", "reassign", "execute", kafkas), exitUsage, nil, "--reassignment-json-file")
-	m.refused("only 3 brokers can hold one", "reassign", "plan", "--replication-factor", "4")
-	m.refused("there is no topic movng", "reassign", "plan", "movng", "--balance")
-	m.refused("broker 7 is not running", "reassign", "plan", "--drain", "7")
-	m.refused("may be needed to undo", "reassign", "plan", "--balance", "--save", kafkas)
+	m.rejected("only 3 brokers can hold one", "reassign", "plan", "--replication-factor", "4")
+	m.rejected("there is no topic movng", "reassign", "plan", "movng", "--balance")
+	m.rejected("broker 7 is not running", "reassign", "plan", "--drain", "7")
+	m.rejected("may be needed to undo", "reassign", "plan", "--balance", "--save", kafkas)
 	m.underLoad(func() {
 		old, _, _ := m.plan("--replication-factor", "3")
 		carryOut("--reassignment-json-file", kafkas)
-		m.refused("make a new plan", "reassign", "execute", old)
+		m.rejected("make a new plan", "reassign", "execute", old)
 		carryOut(movingName, "--replication-factor", "3")
 		if v := carryOut("--balance"); v.ToCopy != 0 {
 			t.Errorf("%d bytes are copied to balance leaders", v.ToCopy)

@@ -71,7 +71,7 @@ func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
 	}
 	defer again.stop()
 	defer letGo()
-	ask := func() (int, string) {
+	request := func() (int, string) {
 		client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 		response, err := client.Get("http://" + again.httpAddr().String() + "/readyz")
 		if err != nil {
@@ -87,7 +87,7 @@ func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
 		t.Fatal("the log of c-0 is not read")
 	}
 	for {
-		code, body := ask()
+		code, body := request()
 		if code == http.StatusOK {
 			t.Fatalf("ready in the middle of a recovery: %s", body)
 		}
@@ -105,7 +105,7 @@ func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
 	if err := again.ready(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if code, body := ask(); code != http.StatusOK {
+	if code, body := request(); code != http.StatusOK {
 		t.Errorf("when all is recovered: %d %s", code, body)
 	}
 	if !strings.Contains(said.String(), `msg="logs loaded"`) || !strings.Contains(said.String(), "cleanStop=false") {

@@ -21,6 +21,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/inspect"
 )
 
 // Exit statuses that scripts may rely on.
@@ -62,7 +64,7 @@ func Execute(args []string, in io.Reader, out, errOut io.Writer) int {
 
 // execute is Execute until ctx ends: that is how a command is interrupted.
 func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
-	output := &reader{Writer: out}
+	output := &pipeWriter{Writer: out}
 	e := &env{in: in, out: output, err: errOut}
 	root := newRoot(e)
 	root.SetArgs(args)
@@ -78,20 +80,21 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	}
 	fmt.Fprintf(errOut, "stele: %s\n", strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; "))
 	var usage usageError
-	if errors.As(err, &usage) {
+	var path *inspect.ArgumentError
+	if errors.As(err, &usage) || errors.As(err, &path) {
 		return exitUsage
 	}
 	return exitFailed
 }
 
-// reader is whoever takes our output: a terminal, a file, or a program such as head
+// pipeWriter is whoever takes our output: a terminal, a file, or a program such as head
 // that stops reading when it has seen enough, which is no failure of ours.
-type reader struct {
+type pipeWriter struct {
 	io.Writer
 	closed bool
 }
 
-func (r *reader) Write(b []byte) (int, error) {
+func (r *pipeWriter) Write(b []byte) (int, error) {
 	n, err := r.Writer.Write(b)
 	if errors.Is(err, syscall.EPIPE) || errors.Is(err, io.ErrClosedPipe) {
 		r.closed = true

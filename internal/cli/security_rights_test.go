@@ -14,25 +14,25 @@ import (
 // refused on every listener that does not say who asks, before anybody is asked.
 func securityAuthorization() []authorizationCase {
 	alter, describe := []denial{{security.Alter, onCluster}}, []denial{{security.Describe, onCluster}}
-	refused, noTokens := kerr.ClusterAuthorizationFailed, kerr.DelegationTokenRequestNotAllowed
+	rejected, noTokens := kerr.ClusterAuthorizationFailed, kerr.DelegationTokenRequestNotAllowed
 	return []authorizationCase{
-		{"DescribeAcls", func() kmsg.Request { return aclFilter(1) }, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeACLsResponse).ErrorCode }, describe, refused},
-		{"CreateAcls", func() kmsg.Request { return aclRule("t") }, func(r kmsg.Response) int16 { return r.(*kmsg.CreateACLsResponse).Results[0].ErrorCode }, alter, refused},
-		{"DeleteAcls", func() kmsg.Request { return aclRemoval("nothing") }, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode }, alter, refused},
+		{"DescribeAcls", func() kmsg.Request { return aclFilter(1) }, func(r kmsg.Response) int16 { return r.(*kmsg.DescribeACLsResponse).ErrorCode }, describe, rejected},
+		{"CreateAcls", func() kmsg.Request { return aclRule("t") }, func(r kmsg.Response) int16 { return r.(*kmsg.CreateACLsResponse).Results[0].ErrorCode }, alter, rejected},
+		{"DeleteAcls", func() kmsg.Request { return aclRemoval("nothing") }, func(r kmsg.Response) int16 { return r.(*kmsg.DeleteACLsResponse).Results[0].ErrorCode }, alter, rejected},
 		{"DescribeUserScramCredentials", func() kmsg.Request { return kmsg.NewPtrDescribeUserSCRAMCredentialsRequest() },
-			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeUserSCRAMCredentialsResponse).ErrorCode }, describe, refused},
+			func(r kmsg.Response) int16 { return r.(*kmsg.DescribeUserSCRAMCredentialsResponse).ErrorCode }, describe, rejected},
 		{"AlterUserScramCredentials", func() kmsg.Request {
 			req := kmsg.NewPtrAlterUserSCRAMCredentialsRequest()
 			req.Deletions = append(req.Deletions, kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "u", Mechanism: 1})
 			return req
 		}, func(r kmsg.Response) int16 {
 			return r.(*kmsg.AlterUserSCRAMCredentialsResponse).Results[0].ErrorCode
-		}, alter, refused},
+		}, alter, rejected},
 		{"UnregisterController", func() kmsg.Request {
 			req := kmsg.NewPtrUnregisterControllerRequest()
 			req.ControllerID = 99
 			return req
-		}, func(r kmsg.Response) int16 { return r.(*kmsg.UnregisterControllerResponse).ErrorCode }, alter, refused},
+		}, func(r kmsg.Response) int16 { return r.(*kmsg.UnregisterControllerResponse).ErrorCode }, alter, rejected},
 		{"CreateDelegationToken", func() kmsg.Request { return kmsg.NewPtrCreateDelegationTokenRequest() },
 			func(r kmsg.Response) int16 { return r.(*kmsg.CreateDelegationTokenResponse).ErrorCode }, nil, noTokens},
 		{"RenewDelegationToken", func() kmsg.Request { return kmsg.NewPtrRenewDelegationTokenRequest() },
@@ -73,7 +73,7 @@ func aclRemoval(topic string) *kmsg.DeleteACLsRequest {
 func TestM054_access_rules_over_the_wire(t *testing.T) {
 	t.Parallel()
 	broker, controller := authorizedNode(t, &denyOne{})
-	ask := func(conn *wire.Conn, req kmsg.Request) kmsg.Response {
+	request := func(conn *wire.Conn, req kmsg.Request) kmsg.Response {
 		t.Helper()
 		resp, err := conn.Request(t.Context(), req)
 		if err != nil {
@@ -82,20 +82,20 @@ func TestM054_access_rules_over_the_wire(t *testing.T) {
 		return resp
 	}
 	for name, conn := range map[string]*wire.Conn{"b": broker, "c": controller} {
-		made := ask(conn, aclRule(name, "")).(*kmsg.CreateACLsResponse)
+		made := request(conn, aclRule(name, "")).(*kmsg.CreateACLsResponse)
 		if len(made.Results) != 2 || made.Results[0].ErrorCode != 0 || made.Results[1].ErrorCode != kerr.InvalidRequest.Code {
 			t.Errorf("made: %+v", made.Results)
 		}
 	}
-	seen := ask(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse)
+	seen := request(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse)
 	if seen.ErrorCode != 0 || len(seen.Resources) != 2 || seen.Resources[0].ResourceName != "b" || len(seen.Resources[0].ACLs) != 1 || seen.Resources[0].ACLs[0].Principal != "User:a" {
 		t.Errorf("seen: %+v", seen)
 	}
-	gone := ask(broker, aclRemoval("c")).(*kmsg.DeleteACLsResponse)
+	gone := request(broker, aclRemoval("c")).(*kmsg.DeleteACLsResponse)
 	if len(gone.Results) != 1 || len(gone.Results[0].MatchingACLs) != 1 || gone.Results[0].MatchingACLs[0].ResourceName != "c" {
 		t.Errorf("gone: %+v", gone)
 	}
-	if seen := ask(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse); len(seen.Resources) != 1 {
+	if seen := request(controller, aclFilter(2)).(*kmsg.DescribeACLsResponse); len(seen.Resources) != 1 {
 		t.Errorf("left: %+v", seen)
 	}
 	unknown := aclRule("t")

@@ -94,7 +94,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	}
 	tend, stopTending := context.WithCancel(ctx)
 	var tending sync.WaitGroup
-	tending.Go(func() { tendMemory(tend) })
+	tending.Go(func() { manageMemory(tend) })
 	defer tending.Wait()
 	defer stopTending()
 

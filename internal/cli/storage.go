@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
@@ -76,7 +77,7 @@ when a directory is not formatted, or is not what the settings say.`,
 				if v.Node != nil {
 					node = strconv.Itoa(int(*v.Node))
 				}
-				t.add(v.Dir, v.State, orNone(v.Cluster), node, orNone(v.Directory), orNone(v.Quorum))
+				t.add(v.Dir, v.State, display.Text(v.Cluster), node, display.Text(v.Directory), display.Text(v.Quorum))
 			}
 			if err := e.show(views, t); err != nil {
 				return err
@@ -96,7 +97,7 @@ func storageInfo(fsys vfs.FS, c *config.Broker) (views []storageView, errs []err
 	cluster, node := c.String("cluster.id"), int32(c.Int("node.id"))
 	for _, dir := range dirs {
 		view := storageView{Dir: dir, Metadata: dir == c.MetadataDir(), State: "formatted"}
-		wrong := func(state, todo string) {
+		failure := func(state, todo string) {
 			view.State = state
 			errs = append(errs, fmt.Errorf("directory %s %s: %s", dir, state, todo))
 		}
@@ -107,9 +108,9 @@ func storageInfo(fsys vfs.FS, c *config.Broker) (views []storageView, errs []err
 		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			wrong("is not formatted", "`stele serve` formats an empty directory at its first start, `stele storage format` does so before")
+			failure("is not formatted", "`stele serve` formats an empty directory at its first start, `stele storage format` does so before")
 		case err != nil:
-			wrong("cannot be read", err.Error())
+			failure("cannot be read", err.Error())
 		default:
 			view.Cluster, view.Node = props.ClusterID, props.NodeID
 			if props.DirectoryID != kafka.ZeroUUID {
@@ -117,9 +118,9 @@ func storageInfo(fsys vfs.FS, c *config.Broker) (views []storageView, errs []err
 			}
 			switch {
 			case cluster != "" && cluster != props.ClusterID:
-				wrong("is of another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
+				failure("is of another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
 			case props.NodeID != nil && *props.NodeID != node:
-				wrong("is of another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
+				failure("is of another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
 			}
 			if cluster == "" {
 				cluster = props.ClusterID
@@ -183,7 +184,7 @@ one up when there is none.`,
 				return e.json(map[string]any{"cluster": cluster, "node": c.Int("node.id"), "formatted": formatted})
 			}
 			for _, dir := range formatted {
-				e.say("formatted %s for node %d of cluster %s", dir, c.Int("node.id"), cluster)
+				e.printLine("formatted %s for node %d of cluster %s", dir, c.Int("node.id"), cluster)
 			}
 			return nil
 		},

@@ -220,7 +220,7 @@ func TestPartitionElect(t *testing.T) {
 func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 	t.Parallel()
 	tr := newTrio(t)
-	tr.apart = true
+	tr.separateRoles = true
 	tr.start(1, 2, 3)
 	tr.stop(2) // without a majority, nothing is replaced
 	tr.stop(3)

@@ -3,29 +3,14 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/display"
 )
-
-// producerView is one producer in one partition, as the partition's leader knows it. -1 is what it does not know.
-type producerView struct {
-	Partition        int32 `json:"partition"`
-	ProducerID       int64 `json:"producerId"`
-	Epoch            int16 `json:"epoch"`
-	LastSequence     int32 `json:"lastSequence"`
-	LastTimestamp    int64 `json:"lastTimestamp"` // ms
-	CoordinatorEpoch int32 `json:"coordinatorEpoch"`
-	TxnStartOffset   int64 `json:"transactionStartOffset"`
-}
-
-type producersView struct {
-	Topic     string         `json:"topic"`
-	Producers []producerView `json:"producers"`
-}
 
 func newTopicProducers(e *env) *cobra.Command {
 	var partitions []int32
@@ -42,9 +27,9 @@ the earliest of those on.`,
   stele topic producers orders --output json`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			return e.admin(cmd.Context(), cmd.Flags(), func(ctx context.Context, admin *kadm.Client) error {
-				return describeEach(e, topics, e.showProducers, func(topic string) (producersView, error) {
-					return describeProducers(ctx, admin, topic, partitions, open)
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				return describeEach(e, topics, e.showProducers, func(topic string) (admin.TopicProducers, error) {
+					return admin.DescribeProducers(ctx, adm, topic, partitions, open)
 				})
 			})
 		},
@@ -54,54 +39,15 @@ the earliest of those on.`,
 	return cmd
 }
 
-func describeProducers(ctx context.Context, admin *kadm.Client, topic string, partitions []int32, open bool) (producersView, error) {
-	what := "describe producers of " + topic
-	details, err := admin.ListTopicsWithInternal(ctx, topic)
-	if err != nil {
-		return producersView{}, failed(what, err)
-	}
-	if err := details[topic].Err; err != nil {
-		return producersView{}, failed(what, err)
-	}
-	for _, p := range partitions {
-		if _, ok := details[topic].Partitions[p]; !ok {
-			return producersView{}, failed(fmt.Sprintf("%s-%d", what, p), kerr.UnknownTopicOrPartition)
-		}
-	}
-	if len(partitions) == 0 {
-		partitions = details[topic].Partitions.Numbers()
-	}
-	var asked kadm.TopicsSet
-	asked.Add(topic, partitions...)
-	described, err := admin.DescribeProducers(ctx, asked)
-	if err != nil {
-		return producersView{}, failed(what, err)
-	}
-	view := producersView{Topic: topic, Producers: []producerView{}}
-	for _, p := range described[topic].Partitions.Sorted() {
-		if p.Err != nil {
-			return producersView{}, failed(fmt.Sprintf("%s-%d", what, p.Partition), p.Err, p.ErrMessage)
-		}
-		for _, d := range p.ActiveProducers.Sorted() {
-			if open && d.CurrentTxnStartOffset < 0 {
-				continue
-			}
-			view.Producers = append(view.Producers, producerView{p.Partition, d.ProducerID, d.ProducerEpoch, d.LastSequence, d.LastTimestamp, d.CoordinatorEpoch, d.CurrentTxnStartOffset})
-		}
-	}
-	slices.SortStableFunc(view.Producers, func(a, b producerView) int { return int(a.Partition - b.Partition) })
-	return view, nil
-}
-
-func (e *env) showProducers(view producersView) error {
-	e.say("%s", view.Topic)
+func (e *env) showProducers(view admin.TopicProducers) error {
+	e.printLine("%s", view.Topic)
 	t := table{header: []string{"  PARTITION", "PRODUCER", "EPOCH", "LAST SEQUENCE", "LAST TIME", "COORDINATOR EPOCH", "OPEN FROM"}}
 	for _, p := range view.Producers {
 		last := "-"
 		if p.LastTimestamp >= 0 {
 			last = time.UnixMilli(p.LastTimestamp).Format(time.RFC3339)
 		}
-		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, orDash(int64(p.LastSequence)), last, orDash(int64(p.CoordinatorEpoch)), orDash(p.TxnStartOffset))
+		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, display.Number(int64(p.LastSequence)), last, display.Number(int64(p.CoordinatorEpoch)), display.Number(p.TxnStartOffset))
 	}
 	return e.show(nil, t)
 }

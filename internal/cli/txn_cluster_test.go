@@ -27,7 +27,7 @@ var replicatedTransactions = []string{
 }
 
 // addrs are the client listeners of the nodes that run.
-func (tr *trio) addrs() []string {
+func (tr *cluster) addrs() []string {
 	var all []string
 	for _, n := range tr.nodes {
 		all = append(all, n.server.Addr("PLAINTEXT").String())
@@ -35,7 +35,7 @@ func (tr *trio) addrs() []string {
 	return all
 }
 
-func (tr *trio) admin(t *testing.T) *kadm.Client {
+func (tr *cluster) adm(t *testing.T) *kadm.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(kgo.SeedBrokers(tr.addrs()...), kgo.MetadataMinAge(20*time.Millisecond))
 	if err != nil {
@@ -46,10 +46,10 @@ func (tr *trio) admin(t *testing.T) *kadm.Client {
 }
 
 // create makes a topic, once the cluster has as many brokers as it needs.
-func create(ctx context.Context, t *testing.T, admin *kadm.Client, topic string, partitions int32, replicas int16) {
+func create(ctx context.Context, t *testing.T, adm *kadm.Client, topic string, partitions int32, replicas int16) {
 	t.Helper()
 	for {
-		resp, err := admin.CreateTopic(ctx, partitions, replicas, nil, topic)
+		resp, err := adm.CreateTopic(ctx, partitions, replicas, nil, topic)
 		if err == nil && resp.Err == nil || resp.ErrMessage == "" && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return
 		}
@@ -60,10 +60,10 @@ func create(ctx context.Context, t *testing.T, admin *kadm.Client, topic string,
 }
 
 // coordinatorNode is the node that coordinates a transactional id.
-func coordinatorNode(ctx context.Context, t *testing.T, admin *kadm.Client, id string) int {
+func coordinatorNode(ctx context.Context, t *testing.T, adm *kadm.Client, id string) int {
 	t.Helper()
 	for {
-		if found := admin.FindTxnCoordinators(ctx, id)[id]; found.Err == nil {
+		if found := adm.FindTxnCoordinators(ctx, id)[id]; found.Err == nil {
 			return int(found.NodeID)
 		}
 		if ctx.Err() != nil {
@@ -73,7 +73,7 @@ func coordinatorNode(ctx context.Context, t *testing.T, admin *kadm.Client, id s
 }
 
 // fixedPorts has each node keep its client port, so that clients find it again after a restart.
-func (tr *trio) fixedPorts() []string {
+func (tr *cluster) fixedPorts() []string {
 	var listeners []string
 	for i := 1; i <= 3; i++ {
 		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", freePort(tr.t), tr.ports[i]))
@@ -82,7 +82,7 @@ func (tr *trio) fixedPorts() []string {
 }
 
 // startAll starts the three nodes with settings, each at its own ports, and returns how to start one again.
-func (tr *trio) startAll(set []string) (again func(i int)) {
+func (tr *cluster) startAll(set []string) (again func(i int)) {
 	listeners := tr.fixedPorts()
 	again = func(i int) { tr.startWith(append([]string{listeners[i-1]}, set...), i) }
 	var wg sync.WaitGroup
@@ -109,9 +109,9 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 	again := tr.startAll(replicatedTransactions)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Second)
 	defer cancel()
-	admin := tr.admin(t)
-	create(ctx, t, admin, "t", 3, 3)
-	first := coordinatorNode(ctx, t, admin, "loop-0")
+	adm := tr.adm(t)
+	create(ctx, t, adm, "t", 3, 3)
+	first := coordinatorNode(ctx, t, adm, "loop-0")
 	var stop atomic.Bool
 	var producers sync.WaitGroup
 	var mu sync.Mutex
@@ -189,8 +189,8 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 	stop.Store(true)
 	producers.Wait()
 	for { // until nothing is open
-		stable, err1 := admin.ListCommittedOffsets(ctx, "t")
-		ends, err2 := admin.ListEndOffsets(ctx, "t")
+		stable, err1 := adm.ListCommittedOffsets(ctx, "t")
+		ends, err2 := adm.ListEndOffsets(ctx, "t")
 		open := err1 != nil || err2 != nil
 		ends.Each(func(o kadm.ListedOffset) {
 			s, ok := stable.Lookup(o.Topic, o.Partition)
@@ -228,14 +228,14 @@ func readCommitted(ctx context.Context, t *testing.T, addrs []string, topic stri
 	}
 	defer cl.Close()
 	seen, total := map[string]int{}, 0
-	for quiet := false; total < n || !quiet; {
+	for ignoreInterrupt := false; total < n || !ignoreInterrupt; {
 		limited, cancel := context.WithTimeout(ctx, 2*time.Second)
 		fetches := cl.PollFetches(limited)
 		cancel()
 		if ctx.Err() != nil {
 			t.Fatalf("%d of %d records", total, n)
 		}
-		quiet = fetches.NumRecords() == 0
+		ignoreInterrupt = fetches.NumRecords() == 0
 		fetches.EachRecord(func(r *kgo.Record) {
 			seen[string(r.Value)]++
 			total++
@@ -253,12 +253,12 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	again := tr.startAll([]string{"transaction.state.log.num.partitions=1", "transaction.state.log.replication.factor=1", "controlled.shutdown.enable=false"})
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
-	admin := tr.admin(t)
-	create(ctx, t, admin, "t", 3, 1)
-	home := coordinatorNode(ctx, t, admin, "tx")
+	adm := tr.adm(t)
+	create(ctx, t, adm, "t", 3, 1)
+	home := coordinatorNode(ctx, t, adm, "tx")
 	leaders := map[int]int32{} // node: a partition
 	for len(leaders) != 3 {    // every node knows of the topic soon
-		details, err := admin.ListTopics(ctx, "t")
+		details, err := adm.ListTopics(ctx, "t")
 		if err != nil {
 			t.Fatalf("leaders %v: %v", leaders, err)
 		}
@@ -284,7 +284,7 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	}
 	describe := func() kadm.DescribedTransaction {
 		for {
-			described, err := admin.DescribeTransactions(ctx, "tx")
+			described, err := adm.DescribeTransactions(ctx, "tx")
 			if err == nil && described["tx"].Err == nil {
 				return described["tx"]
 			}

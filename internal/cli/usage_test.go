@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
 )
 
 // What holds other commands shows no usage line of its own, and the help of consume says
@@ -169,7 +171,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	fails(t, 1, []string{"cluster", "unregister", "1"}, "it runs", "stele cluster describe")
 	fails(t, 1, []string{"cluster", "unregister", "77"}, "BROKER_ID_NOT_REGISTERED", "stele cluster describe")
 	fails(t, 1, []string{"cluster", "voters", "remove", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
-	if view := asJSON[clusterView](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
+	if view := asJSON[admin.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}
 }
@@ -186,7 +188,7 @@ func TestAssignedWithoutCommit(t *testing.T) {
 	}
 	defer client.Close()
 	client.PollFetches(t.Context())
-	view := asJSON[[]groupView](t, "group", "describe", "g-uncommitted")
+	view := asJSON[[]admin.Group](t, "group", "describe", "g-uncommitted")
 	if len(view) != 1 || len(view[0].Offsets) != 2 {
 		t.Fatalf("%+v", view)
 	}

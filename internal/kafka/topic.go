@@ -12,6 +12,7 @@ const (
 	GroupTopic       = "__consumer_offsets"
 	TransactionTopic = "__transaction_state"
 	ShareTopic       = "__share_group_state"
+	EventTopic       = "__stele_events"
 	MetadataTopic    = "__cluster_metadata"
 )
 

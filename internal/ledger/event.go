@@ -11,11 +11,13 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/internal/kafka"
 )
 
 // Topic is the internal topic in which brokers retain their events, one JSON object a record. The only events
 // about it are what clients do to it: any other could come from writing events.
-const Topic = "__stele_events"
+const Topic = kafka.EventTopic
 
 // Kind says what sort of thing happened.
 type Kind string

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // describeLogDirs lists this broker's log directories with the replicas in them: all of them, or of those that are
@@ -41,7 +42,7 @@ func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDir
 		out.IsCordoned = dir.Cordoned
 		if room := newLogDirRoom(dir); room != nil {
 			if value, err := json.Marshal(room); err == nil {
-				out.UnknownTags.Set(LogDirRoomTag, value)
+				out.UnknownTags.Set(wire.TagDiskSpace, value)
 			}
 		}
 		for _, found := range dir.Replicas {
@@ -94,38 +95,18 @@ func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterRepli
 	return resp
 }
 
-// LogDirRoomTag is the tagged field in which a directory of a DescribeLogDirs answer has a LogDirRoom, as JSON.
-const LogDirRoomTag = 21332
-
-// LogDirRoom says how near to full a log directory's volume is.
-type LogDirRoom struct {
-	Level       string `json:"level"` // log.RoomLevel's word
-	SoftLimit   int64  `json:"softLimitBytes"`
-	Reserve     int64  `json:"reserveBytes"`
-	BytesPerSec int64  `json:"bytesPerSecond"` // that it loses; 0 also while that is not known
-	SecondsLeft *int64 `json:"secondsLeft,omitempty"`
-	// Growing are the topics that grow fastest there, fastest first.
-	Growing []TopicGrowth `json:"growing,omitempty"`
-}
-
-// TopicGrowth is how fast a topic grows in a log directory.
-type TopicGrowth struct {
-	Topic       string `json:"topic"`
-	BytesPerSec int64  `json:"bytesPerSecond"`
-}
-
 // newLogDirRoom is nil when there is nothing to tell.
-func newLogDirRoom(dir replica.LogDirDescription) *LogDirRoom {
+func newLogDirRoom(dir replica.LogDirDescription) *wire.DiskSpace {
 	r := dir.Room
 	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
 		return nil
 	}
-	out := &LogDirRoom{Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve, BytesPerSec: int64(r.BytesPerSecond)}
+	out := &wire.DiskSpace{Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve, BytesPerSec: int64(r.BytesPerSecond)}
 	if r.HasTimeLeft {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))
 	}
 	for _, g := range dir.Growing {
-		out.Growing = append(out.Growing, TopicGrowth{g.Topic, int64(g.BytesPerSecond)})
+		out.Growing = append(out.Growing, wire.TopicGrowth{Topic: g.Topic, BytesPerSec: int64(g.BytesPerSecond)})
 	}
 	return out
 }

@@ -97,7 +97,7 @@ func (t *topicCreation) internal(name string) {
 		set("cleanup.policy", "compact")
 		set("compression.type", "uncompressed")
 		set("unclean.leader.election.enable", "false")
-		set("min.insync.replicas", fmt.Sprint(broker.TransactionMinISR(t.config, int(topic.ReplicationFactor))))
+		set("min.insync.replicas", fmt.Sprint(config.TransactionMinISR(t.config, int(topic.ReplicationFactor))))
 		set("segment.bytes", t.config.String("transaction.state.log.segment.bytes"))
 	case ledger.Topic:
 		if !t.config.Bool("ledger.topic.enable") {
@@ -188,7 +188,7 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, principal
 		if err == nil || err == kerr.TopicAlreadyExists {
 			continue
 		}
-		setting := broker.ReplicationSetting(resp.Topics[i].Topic)
+		setting := config.ReplicationSetting(resp.Topics[i].Topic)
 		if setting != "" && err == kerr.InvalidReplicationFactor {
 			err = fmt.Errorf("fewer brokers than %s=%d: start more, or lower it", setting, t.config.Int(setting))
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/txn"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // The first versions whose clients have an epoch for each transaction (KIP-890).
@@ -365,13 +366,6 @@ func txnOffsetCode(version int16, err error) int16 {
 	return code
 }
 
-// Tagged fields of ours in DescribeTransactions, beyond any that Kafka may come to use: who has the transactional id,
-// as far as its coordinator knows. Clients pass over them.
-const (
-	tagTransactionClientID   = 10000
-	tagTransactionClientHost = 10001
-)
-
 // describeTransactions shows transactional ids (KIP-664).
 func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
@@ -417,8 +411,8 @@ func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg
 		out.Topics[n-1].Partitions = append(out.Topics[n-1].Partitions, tp.Partition)
 	}
 	if found.Client != (txn.Client{}) {
-		out.UnknownTags.Set(tagTransactionClientID, []byte(found.Client.ID))
-		out.UnknownTags.Set(tagTransactionClientHost, []byte(found.Client.Host))
+		out.UnknownTags.Set(wire.TagTransactionClientID, []byte(found.Client.ID))
+		out.UnknownTags.Set(wire.TagTransactionClientHost, []byte(found.Client.Host))
 	}
 }
 
@@ -497,19 +491,4 @@ func (r interruptibleRunes) ReadRune() (rune, int, error) {
 		return 0, 0, err
 	}
 	return r.text.ReadRune()
-}
-
-// TransactionClient is who has a transactional id, as its coordinator tells it beside what Kafka tells. It is empty
-// where the coordinator does not know, or is not ours.
-func TransactionClient(s *kmsg.DescribeTransactionsResponseTransactionState) txn.Client {
-	var client txn.Client
-	s.UnknownTags.Each(func(tag uint32, value []byte) {
-		switch tag {
-		case tagTransactionClientID:
-			client.ID = string(value)
-		case tagTransactionClientHost:
-			client.Host = string(value)
-		}
-	})
-	return client
 }

@@ -36,6 +36,7 @@ var layers = []layer{
 	{"saturate", "", basic | pureLayer},
 	{"backoff", "", basic | pureLayer},
 	{"quota", "", basic | pureLayer},
+	{"display", "", basic | pureLayer},
 	{"vfs", "", offline},
 	{"record", "", pureLayer},
 	{"config", "", pureLayer},

@@ -1,24 +1,69 @@
-package cli
+package admin
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
+	"strings"
+	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// incomplete records what is missing from a command's result; nil errors are ignored. The command prints what it has,
-// and then exits with status 1 and these reasons.
-func (e *env) incomplete(reasons ...error) {
-	for _, err := range reasons {
-		if err != nil && !slices.Contains(e.missing, err.Error()) {
-			e.missing = append(e.missing, err.Error())
+// electionTimeout is how long a leader that was just elected may take to know its high watermark.
+const electionTimeout = 5 * time.Second
+
+// ListOffsets asks for offsets, and again while all that is wrong is a leader that was just elected.
+func ListOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (kadm.ListedOffsets, error) {
+	deadline := time.Now().Add(electionTimeout)
+	for {
+		listed, err := list(ctx, topics...)
+		settling := false
+		listed.Each(func(o kadm.ListedOffset) {
+			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) || errors.Is(o.Err, kerr.NotLeaderForPartition)
+		})
+		if !settling || time.Now().After(deadline) {
+			return listed, err
+		}
+		select {
+		case <-ctx.Done():
+			return listed, ctx.Err()
+		case <-time.After(50 * time.Millisecond):
 		}
 	}
+}
+
+// QueryTimeout is how long one part of a description may take: who does not answer by then is named, and the rest is shown.
+const QueryTimeout = 3 * time.Second
+
+// requestBootstrap sends a request to the first of the bootstrap servers that answers: it is any broker's to answer, and a client that
+// is free to choose may choose the one that hangs.
+func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request) (kmsg.Response, error) {
+	var first error
+	for _, seed := range client.SeedBrokers() {
+		resp, err := seed.Request(ctx, req)
+		if err == nil {
+			return resp, nil
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return nil, first
+}
+
+// describeTimeout says in plain words that time ran out.
+func describeTimeout(err error) error {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
+		what, _, _ := strings.Cut(err.Error(), ": ")
+		return fmt.Errorf("%s: no answer within %v", what, QueryTimeout)
+	}
+	return err
 }
 
 // offsetsMissing is the reason for a result that lacks offsets of a topic.
@@ -30,9 +75,9 @@ func offsetsMissing(topic string) error {
 func checkNoneFenced(ctx context.Context, client *kgo.Client) error {
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeFencedBrokers = true
-	resp, err := askOne(ctx, client, req)
+	resp, err := requestBootstrap(ctx, client, req)
 	if err != nil {
-		return failed("describe the cluster", err)
+		return WrapError("describe the cluster", err)
 	}
 	var fenced []error
 	for _, b := range resp.(*kmsg.DescribeClusterResponse).Brokers {
@@ -54,8 +99,8 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 			shard.Err = kerr.ErrorForCode(errorCode(shard.Resp))
 		}
 		if shard.Err != nil {
-			err = failed(what, shard.Err)
-			missing = errors.Join(missing, failed(fmt.Sprintf("%s of broker %d", what, shard.Meta.NodeID), shard.Err))
+			err = WrapError(what, shard.Err)
+			missing = errors.Join(missing, WrapError(fmt.Sprintf("%s of broker %d", what, shard.Meta.NodeID), shard.Err))
 			continue
 		}
 		responses, responded = append(responses, shard), append(responded, shard.Meta.NodeID)
@@ -73,9 +118,9 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers []int32) error {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
-	resp, err := askOne(ctx, client, req)
+	resp, err := requestBootstrap(ctx, client, req)
 	if err != nil {
-		return failed("describe topic "+topic, err)
+		return WrapError("describe topic "+topic, err)
 	}
 	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
 		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
@@ -93,4 +138,20 @@ func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers
 		}
 	}
 	return nil
+}
+
+// stringOrEmpty is an optional text of an answer, empty if it has none.
+func stringOrEmpty(text *string) string {
+	if text == nil {
+		return ""
+	}
+	return *text
+}
+
+// orEmpty makes a list that JSON shows as [], never as null.
+func orEmpty(ids []int32) []int32 {
+	if ids == nil {
+		return []int32{}
+	}
+	return ids
 }

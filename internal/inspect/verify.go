@@ -1,4 +1,4 @@
-package cli
+package inspect
 
 import (
 	"context"
@@ -8,11 +8,10 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
@@ -20,29 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/vfs"
 )
-
-func newLogVerify(e *env) *cobra.Command {
-	return &cobra.Command{
-		Use:   "verify DIR...",
-		Short: "Check every invariant of a data directory or of one partition; status 1 if one does not hold",
-		Long: `Check a data directory, or the directory of one partition, Stele's or Kafka's: every
-batch's bytes and records; that offsets rise and leader epochs never fall; that indexes,
-producer snapshots, the index of aborted transactions and the epoch checkpoint agree with
-the batches. Of the metadata log also that every record follows from those before it, that
-each snapshot holds what the log does, and that raft-state and quorum-state fit. Of a data
-directory also meta.properties, its checkpoints, and that its partitions are the ones that
-the metadata knows.
-
-The exit status is 0 when all of it holds and 1 when not; then each line names the
-file, the offset, and what is wrong. A directory that a running node has open is checked
-too: what is found is looked for a second time, so that a write under way is no problem.`,
-		Example: `  stele log verify stele-data
-  stele log verify stele-data/orders-0 --output json
-  stele log verify /var/lib/kafka/data`,
-		Args: cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, dirs []string) error { return e.verify(cmd.Context(), dirs) },
-	}
-}
 
 // lockDataDir keeps nodes away from the data directory that dir is or lies in. live says that one has it open: its
 // files change while they are read. Where there is no lock file no node is, and nothing is made.
@@ -58,64 +34,56 @@ func lockDataDir(dir string) (live bool, unlock func()) {
 	return false, func() { lock.Close() }
 }
 
-type problemView struct {
+type Problem struct {
 	Dir    string `json:"dir"`
 	File   string `json:"file"`
 	Offset *int64 `json:"offset"`
 	Text   string `json:"text"`
 }
 
-type verifyView struct {
-	Partitions int           `json:"partitions"`
-	Live       bool          `json:"live"`
-	Problems   []problemView `json:"problems"`
+type Report struct {
+	Partitions int       `json:"partitions"`
+	Live       bool      `json:"live"`
+	Problems   []Problem `json:"problems"`
 	// Notes are what is unusual and breaks nothing.
 	Notes []string `json:"notes"`
 }
 
 // verification checks data directories one after another.
 type verification struct {
-	ctx  context.Context
-	env  *env
-	fs   vfs.FS
-	view verifyView
+	ctx      context.Context
+	progress func(line string)
+	fs       vfs.FS
+	view     Report
 
 	image *metadata.Image // of the metadata log, wherever among the directories it lies
 	// logs are what was found in data directories, to be compared with the image.
 	logs map[string]map[kafka.TopicPartition]log.Report
 }
 
-func (e *env) verify(ctx context.Context, dirs []string) error {
-	v := &verification{ctx: ctx, env: e, fs: vfs.OS(), logs: map[string]map[kafka.TopicPartition]log.Report{}, view: verifyView{Problems: []problemView{}, Notes: []string{}}}
+// Verify checks the invariants of data directories or partition directories. It calls progress with one line for each
+// problem or note as soon as it is found. Violations are returned in the report; an error means that the check could
+// not be completed, and is an *ArgumentError if a path is not such a directory.
+func Verify(ctx context.Context, dirs []string, progress func(line string)) (Report, error) {
+	v := &verification{
+		ctx: ctx, progress: progress, fs: vfs.OS(), logs: map[string]map[kafka.TopicPartition]log.Report{},
+		view: Report{Problems: []Problem{}, Notes: []string{}},
+	}
 	for _, dir := range dirs {
 		if err := v.dir(filepath.Clean(dir)); err != nil {
-			return err
+			return v.view, err
 		}
 	}
 	for _, dir := range slices.Sorted(maps.Keys(v.logs)) {
 		v.known(dir, v.logs[dir])
 	}
-	view := v.view
-	if e.output == "json" {
-		if err := e.json(view); err != nil {
-			return err
-		}
-	}
-	if len(view.Problems) > 0 {
-		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions, strings.Join(dirs, ", "))
-	}
-	noun := "partitions"
-	if view.Partitions == 1 {
-		noun = "partition"
-	}
-	e.say("%d %s, every invariant holds", view.Partitions, noun)
-	return nil
+	return v.view, nil
 }
 
 func (v *verification) dir(dir string) error {
 	partitions, err := partitionDirs(dir)
 	if err != nil {
-		return usagef("log verify: %w", err)
+		return badArgument("log verify: %w", err)
 	}
 	single := len(partitions) == 1 && partitions[0] == dir
 	home := dir
@@ -130,10 +98,10 @@ func (v *verification) dir(dir string) error {
 		return err
 	}
 	if len(partitions) == 0 && !own {
-		return usagef("log verify: %s holds no partition: name a data directory or a directory in it such as orders-0", dir)
+		return badArgument("log verify: %s holds no partition: name a data directory or a directory in it such as orders-0", dir)
 	}
 	if live {
-		v.env.say("%s is in use by a running node: checked as it changes", home)
+		v.progress(home + " is in use by a running node: checked as it changes")
 	}
 	ends := map[kafka.TopicPartition]log.Report{}
 	for _, partition := range partitions {
@@ -159,19 +127,19 @@ func (v *verification) dir(dir string) error {
 
 func (v *verification) found(dir string, problems []log.Problem) {
 	for _, p := range problems {
-		shown := problemView{Dir: dir, File: p.File, Text: p.Text}
+		shown := Problem{Dir: dir, File: p.File, Text: p.Text}
 		if p.Offset >= 0 {
 			shown.Offset = &p.Offset
 		}
 		v.view.Problems = append(v.view.Problems, shown)
-		v.env.say("%s", filepath.Join(dir, p.String()))
+		v.progress(filepath.Join(dir, p.String()))
 	}
 }
 
 func (v *verification) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	v.view.Notes = append(v.view.Notes, text)
-	v.env.say("note: %s", text)
+	v.progress("note: " + text)
 }
 
 // settleTime is how long a write that looks like a problem in a live directory may take.
@@ -290,4 +258,28 @@ func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Repor
 			v.note("%s: it is of topic id %s, the metadata has %s under that name; a start would put it aside as a stray", filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
 		}
 	}
+}
+
+// partitionDir is how the directory of a partition is named: also while it waits for
+// deletion, or stands apart from what the cluster knows.
+var partitionDir = regexp.MustCompile(`^.+-[0-9]+(\.[0-9a-f]+-(delete|future|stray))?$`)
+
+// partitionDirs are the partitions in dir, or dir itself when it is one.
+func partitionDirs(dir string) ([]string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	var found []string
+	var own bool
+	for _, entry := range entries {
+		if entry.IsDir() && partitionDir.MatchString(entry.Name()) {
+			found = append(found, filepath.Join(dir, entry.Name()))
+		}
+		own = own || strings.HasSuffix(entry.Name(), ".log")
+	}
+	if own || len(found) == 0 && partitionDir.MatchString(filepath.Base(dir)) {
+		return []string{dir}, nil
+	}
+	return found, nil
 }

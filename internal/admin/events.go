@@ -1,4 +1,4 @@
-package cli
+package admin
 
 import (
 	"cmp"
@@ -14,42 +14,43 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// ledgerPatience is how long a broker that does not answer may hold up what the others have to tell.
-const ledgerPatience = 5 * time.Second
+// eventReadTimeout is how long a broker that does not answer may hold up what the others have to tell.
+const eventReadTimeout = 5 * time.Second
 
 var errNoLedger = errors.New("it keeps no events, as Apache Kafka does not; look into its log")
 
-// ledgerReader reads a cluster's events from both places where they are: the rings of the brokers that answer, and the
+// EventReader reads a cluster's events from both places where they are: the rings of the brokers that answer, and the
 // topic, which also has those of processes that have ended. Either is enough.
-type ledgerReader struct {
-	client  *kgo.Client
-	rings   map[int32]ledger.ID // how far each broker's was read
-	topicID [16]byte
-	offset  int64             // how far the topic was
-	given   map[string]int64  // the last sequence that was returned, by incarnation
-	groupOf map[string]string // by actor; "" for one that was seen in several groups
-	missing error             // why the last call of next could not read a broker or the topic
+type EventReader struct {
+	client       *kgo.Client
+	rings        map[int32]ledger.ID // how far each broker's was read
+	topicID      [16]byte
+	offset       int64             // how far the topic was
+	lastSequence map[string]int64  // the last sequence that was returned, by incarnation
+	groupOf      map[string]string // by actor; "" for one that was seen in several groups
+	Missing      error             // why the last call of next could not read a broker or the topic
 }
 
-func newLedgerReader(client *kgo.Client) *ledgerReader {
-	return &ledgerReader{client: client, rings: map[int32]ledger.ID{}, given: map[string]int64{}, groupOf: map[string]string{}}
+func NewEventReader(client *kgo.Client) *EventReader {
+	return &EventReader{client: client, rings: map[int32]ledger.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{}}
 }
 
-// next returns the events that it has not returned before, oldest first, and in words what may be missing among them.
+// Next returns the events that it has not returned before, oldest first, and in words what may be missing among them.
 // It fails when nothing could be read.
-func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps []string, err error) {
+func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []string, err error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
 	cluster, err := req.RequestWith(ctx, r.client)
-	if r.missing = err; err != nil {
-		return nil, nil, failed("read events", err)
+	if r.Missing = err; err != nil {
+		return nil, nil, WrapError("read events", err)
 	}
-	limited, cancel := context.WithTimeout(ctx, ledgerPatience)
+	limited, cancel := context.WithTimeout(ctx, eventReadTimeout)
 	defer cancel()
 	pages, errs := make([]ledger.Page, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
 	var all sync.WaitGroup
@@ -64,7 +65,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 			}
 		}
 	} else {
-		r.missing = checkNoneFenced(limited, r.client) // without the topic, only each broker has its events
+		r.Missing = checkNoneFenced(limited, r.client) // without the topic, only each broker has its events
 	}
 	all.Wait()
 	for i, b := range cluster.Brokers {
@@ -77,7 +78,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 		events, r.rings[b.NodeID] = append(pages[i].Events, events...), last
 		if errs[i] != nil {
 			r.unavailable(fmt.Sprint("broker ", b.NodeID), errs[i])
-			errs[i] = failed(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
+			errs[i] = WrapError(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
 			gaps = append(gaps, errs[i].Error())
 		} else if pages[i].Lost > 0 {
 			gaps = append(gaps, fmt.Sprintf("broker %d had more events than it could keep: %d are lost", b.NodeID, pages[i].Lost))
@@ -85,7 +86,7 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 	}
 	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
 		// No broker answers where it says it is. The one that we were pointed at may know why.
-		limited, cancel := context.WithTimeout(ctx, ledgerPatience)
+		limited, cancel := context.WithTimeout(ctx, eventReadTimeout)
 		defer cancel()
 		page, err := readRing(limited, r.client.SeedBrokers()[0], ledger.ID{})
 		if events = page.Events; err != nil {
@@ -97,23 +98,23 @@ func (r *ledgerReader) next(ctx context.Context) (events []*ledger.Event, gaps [
 }
 
 // unavailable records that a source of events failed. One that keeps none, or that the caller may not read, has not.
-func (r *ledgerReader) unavailable(source string, err error) {
+func (r *EventReader) unavailable(source string, err error) {
 	denied := errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed)
 	if !denied && !errors.Is(err, errNoLedger) {
-		r.missing = errors.Join(r.missing, fmt.Errorf("the events of %s could not be read", source))
+		r.Missing = errors.Join(r.Missing, fmt.Errorf("the events of %s could not be read", source))
 	}
 }
 
 // merge puts events in order, drops those that were seen already, and names the group of a fetch that was out of range
 // where its client is known as a member of just one.
-func (r *ledgerReader) merge(events []*ledger.Event) []*ledger.Event {
+func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 	slices.SortStableFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	var fresh []*ledger.Event
 	for _, e := range events {
-		if e.Sequence <= r.given[e.Incarnation] {
+		if e.Sequence <= r.lastSequence[e.Incarnation] {
 			continue
 		}
-		fresh, r.given[e.Incarnation] = append(fresh, e), e.Sequence
+		fresh, r.lastSequence[e.Incarnation] = append(fresh, e), e.Sequence
 		if e.Kind == ledger.MemberJoined {
 			if group, known := r.groupOf[e.Actor]; !known {
 				r.groupOf[e.Actor] = e.Group
@@ -157,7 +158,7 @@ func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.P
 }
 
 // readTopic returns what is new in the topic; with an error, as far as it came.
-func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
+func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
 	at := partitionLeader{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
 	if at.leader < 0 {
 		return nil, kerr.LeaderNotAvailable
@@ -191,9 +192,9 @@ func (r *ledgerReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTo
 	return events, nil
 }
 
-// evidence is next for a command that has more to say than events: a ledger that cannot be read is only a gap.
-func (r *ledgerReader) evidence(ctx context.Context) (events []*ledger.Event, gaps []string) {
-	events, gaps, err := r.next(ctx)
+// NextAvailable is next for a command that has more to say than events: a ledger that cannot be read is only a gap.
+func (r *EventReader) NextAvailable(ctx context.Context) (events []*ledger.Event, gaps []string) {
+	events, gaps, err := r.Next(ctx)
 	switch {
 	case errors.Is(err, errNoLedger):
 		gaps = []string{"these brokers keep no events: this is what Kafka's APIs tell"}
@@ -201,4 +202,32 @@ func (r *ledgerReader) evidence(ctx context.Context) (events []*ledger.Event, ga
 		gaps = []string{err.Error()}
 	}
 	return events, gaps
+}
+
+// Concerns says whether an event is about a partition, or about its whole topic.
+func Concerns(e *ledger.Event, at kafka.TopicPartition) bool {
+	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
+}
+
+// lastEvent is the newest event that matches, or nil.
+func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
+	for _, e := range slices.Backward(events) {
+		if matches(e) {
+			return e
+		}
+	}
+	return nil
+}
+
+// eventsOfLog are the events of a partition since its topic was last deleted: earlier offsets are another log's.
+func eventsOfLog(events []*ledger.Event, at kafka.TopicPartition) []*ledger.Event {
+	of := []*ledger.Event{}
+	for _, e := range events {
+		if Concerns(e, at) {
+			if of = append(of, e); e.Reason == ledger.TopicDeleted {
+				of = append(of[:0], e)
+			}
+		}
+	}
+	return of
 }

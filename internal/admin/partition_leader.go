@@ -1,4 +1,4 @@
-package cli
+package admin
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ type partitionLeader struct {
 	leader    int32
 }
 
-var errNotAnswered = errors.New("the leader's answer leaves the partition out")
+var errPartitionOmitted = errors.New("the leader's answer leaves the partition out")
 
 // fetch reads batches from an offset on, without waiting for any. The first comes whole even if it is above maxBytes.
 func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
@@ -33,10 +33,10 @@ func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset 
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return nil, cmp.Or(err, errNotAnswered)
+		return nil, cmp.Or(err, errPartitionOmitted)
 	}
-	answer := &resp.Topics[0].Partitions[0]
-	return answer.RecordBatches, kerr.ErrorForCode(answer.ErrorCode)
+	response := &resp.Topics[0].Partitions[0]
+	return response.RecordBatches, kerr.ErrorForCode(response.ErrorCode)
 }
 
 // timeOf is the timestamp of the first record at or above an offset, nil when it cannot be read.
@@ -51,7 +51,7 @@ func (at partitionLeader) timeOf(ctx context.Context, client *kgo.Client, offset
 		}
 		for r, err := range b.Stamps(record.Limits{}) {
 			if err == nil && r.Offset >= offset && r.Timestamp >= 0 {
-				return moment(r.Timestamp)
+				return timeFromMillis(r.Timestamp)
 			}
 		}
 	}
@@ -65,23 +65,23 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}}}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return -1, cmp.Or(err, errNotAnswered)
+		return -1, cmp.Or(err, errPartitionOmitted)
 	}
-	answer := &resp.Topics[0].Partitions[0]
-	return answer.Offset, kerr.ErrorForCode(answer.ErrorCode)
+	response := &resp.Topics[0].Partitions[0]
+	return response.Offset, kerr.ErrorForCode(response.ErrorCode)
 }
 
 // endOfEpoch is the newest epoch of the log that is not above the one asked for, and where it ends; -1 for none.
-func (at partitionLeader) endOfEpoch(ctx context.Context, client *kgo.Client, asked int32) (epoch int32, end int64, err error) {
+func (at partitionLeader) endOfEpoch(ctx context.Context, client *kgo.Client, requested int32) (epoch int32, end int64, err error) {
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	p.Partition, p.LeaderEpoch = at.partition, asked
+	p.Partition, p.LeaderEpoch = at.partition, requested
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}}}
 	resp, err := req.RequestWith(ctx, client.Broker(int(at.leader)))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return -1, -1, cmp.Or(err, errNotAnswered)
+		return -1, -1, cmp.Or(err, errPartitionOmitted)
 	}
-	answer := &resp.Topics[0].Partitions[0]
-	return answer.LeaderEpoch, answer.EndOffset, kerr.ErrorForCode(answer.ErrorCode)
+	response := &resp.Topics[0].Partitions[0]
+	return response.LeaderEpoch, response.EndOffset, kerr.ErrorForCode(response.ErrorCode)
 }

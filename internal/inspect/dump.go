@@ -1,4 +1,4 @@
-package cli
+package inspect
 
 import (
 	"cmp"
@@ -8,12 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/epoch"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
@@ -23,14 +26,30 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-type dumpOptions struct{ records bool }
+// DumpOptions selects the content and format of a dump.
+type DumpOptions struct {
+	Records bool // write records in addition to batch headers
+	JSON    bool // write one JSON object per line instead of text
+}
+
+// Dump writes the contents of files, partition directories or data directories to out. It continues after corruption
+// and returns all of it as one error at the end. A path that cannot be dumped stops it with an *ArgumentError.
+func Dump(out io.Writer, paths []string, o DumpOptions) error {
+	d := &dumper{DumpOptions: o, out: out, fs: vfs.OS()}
+	for _, path := range paths {
+		if err := d.path(path); err != nil {
+			return err
+		}
+	}
+	return errors.Join(d.bad...)
+}
 
 // dumper shows files. It reads indexes and snapshots by itself, entry by entry, rather
 // than through internal/log: that refuses a damaged file, and whoever dumps one wants
 // to see the damage.
 type dumper struct {
-	dumpOptions
-	env *env
+	DumpOptions
+	out io.Writer
 	fs  vfs.FS
 	bad []error
 }
@@ -38,12 +57,12 @@ type dumper struct {
 // line shows one entry: as text for people, as a JSON object with the file's name for
 // scripts.
 func (d *dumper) line(path, kind, text string, fields map[string]any) error {
-	if d.env.output != "json" {
-		_, err := fmt.Fprintln(d.env.out, "  "+text)
+	if !d.JSON {
+		_, err := fmt.Fprintln(d.out, "  "+text)
 		return err
 	}
 	fields["file"], fields["kind"] = path, kind
-	return json.NewEncoder(d.env.out).Encode(fields)
+	return json.NewEncoder(d.out).Encode(fields)
 }
 
 // broken notes damage, and shows it where it was met.
@@ -56,9 +75,11 @@ func (d *dumper) broken(path, format string, args ...any) error {
 func (d *dumper) file(path string) error {
 	kind := dumpKind(path)
 	if kind < 0 {
-		return usagef("log dump: %s is no file that dump knows (%s)", path, strings.Join(dumpable, ", "))
+		return badArgument("log dump: %s is no file that dump knows (%s)", path, strings.Join(dumpable, ", "))
 	}
-	d.env.say("%s", path)
+	if !d.JSON {
+		fmt.Fprintln(d.out, display.OneLine(path))
+	}
 	switch dumpable[kind] {
 	case ".log", ".checkpoint":
 		return d.segment(path)
@@ -99,7 +120,7 @@ func (d *dumper) file(path string) error {
 		return d.quorumState(path, data)
 	case log.CleanShutdownName:
 		text := strings.TrimSpace(string(data))
-		return d.line(path, "cleanShutdown", orNone(text), map[string]any{"text": text})
+		return d.line(path, "cleanShutdown", display.Text(text), map[string]any{"text": text})
 	}
 	text := strings.TrimSpace(string(data))
 	return d.line(path, "partitionMetadata", strings.ReplaceAll(text, "\n", "  "), map[string]any{"text": text})
@@ -154,7 +175,7 @@ func (d *dumper) producers(path string, data []byte) error {
 		id, producerEpoch, sequence := int64(be.Uint64(e)), int16(be.Uint16(e[8:])), int32(be.Uint32(e[10:]))
 		offset, delta, timestamp := int64(be.Uint64(e[14:])), int32(be.Uint32(e[22:])), int64(be.Uint64(e[26:]))
 		coordinator, txn := int32(be.Uint32(e[34:])), int64(be.Uint64(e[38:]))
-		return d.line(path, "producer", fmt.Sprintf("producer %d epoch %d last sequence %d last offset %d offset delta %d timestamp %d coordinator epoch %d transaction since %s", id, producerEpoch, sequence, offset, delta, timestamp, coordinator, orDash(txn)),
+		return d.line(path, "producer", fmt.Sprintf("producer %d epoch %d last sequence %d last offset %d offset delta %d timestamp %d coordinator epoch %d transaction since %s", id, producerEpoch, sequence, offset, delta, timestamp, coordinator, display.Number(txn)),
 			map[string]any{"producerId": id, "producerEpoch": producerEpoch, "lastSequence": sequence, "lastOffset": offset, "offsetDelta": delta, "timestamp": timestamp, "coordinatorEpoch": coordinator, "transactionFirstOffset": txn})
 	})
 }
@@ -201,7 +222,7 @@ func (d *dumper) metaProperties(path string, data []byte) error {
 	if m.DirectoryID != kafka.ZeroUUID {
 		directory = m.DirectoryID.String()
 	}
-	return d.line(path, "metaProperties", fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, orNone(m.ClusterID), orDash(node), orNone(directory)),
+	return d.line(path, "metaProperties", fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, display.Text(m.ClusterID), display.Number(node), display.Text(directory)),
 		map[string]any{"version": m.Version, "clusterId": m.ClusterID, "nodeId": node, "directoryId": directory})
 }
 
@@ -210,7 +231,7 @@ func (d *dumper) quorumState(path string, data []byte) error {
 	if err != nil {
 		return d.broken(path, "%v", err)
 	}
-	return d.line(path, "quorumState", fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", orDash(int64(q.LeaderID)), q.LeaderEpoch, orDash(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
+	return d.line(path, "quorumState", fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", display.Number(int64(q.LeaderID)), q.LeaderEpoch, display.Number(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
 		map[string]any{"leaderId": q.LeaderID, "leaderEpoch": q.LeaderEpoch, "votedId": q.VotedID, "voters": q.CurrentVoters, "version": q.DataVersion})
 }
 
@@ -233,7 +254,7 @@ func (d *dumper) segment(path string) error {
 		if err := d.batch(path, position, b); err != nil {
 			return err
 		}
-		if !d.records {
+		if !d.Records {
 			return nil
 		}
 		for r, err := range b.Records(record.Limits{MaxDecompressed: maxDumpedBatch}) {
@@ -272,7 +293,7 @@ func (d *dumper) batch(path string, position int64, b record.Batch) error {
 		producer = fmt.Sprintf(" producer %d epoch %d sequence %d-%d", b.ProducerID(), b.ProducerEpoch(), b.BaseSequence(), b.LastSequence())
 	}
 	text := fmt.Sprintf("batch %d-%d leader epoch %s records %d position %d bytes %d codec %v timestamp %d (%v) crc %08x%s %s",
-		b.BaseOffset(), b.LastOffset(), orDash(int64(b.PartitionLeaderEpoch())), b.Count(), position, b.Length(), b.Codec(), b.MaxTimestamp(), b.TimestampType(), b.CRC(), producer, strings.Join(marks, " "))
+		b.BaseOffset(), b.LastOffset(), display.Number(int64(b.PartitionLeaderEpoch())), b.Count(), position, b.Length(), b.Codec(), b.MaxTimestamp(), b.TimestampType(), b.CRC(), producer, strings.Join(marks, " "))
 	return d.line(path, "batch", strings.TrimSpace(text), map[string]any{
 		"baseOffset": b.BaseOffset(), "lastOffset": b.LastOffset(), "leaderEpoch": b.PartitionLeaderEpoch(), "count": b.Count(), "position": position, "size": b.Length(),
 		"codec": b.Codec().String(), "maxTimestamp": b.MaxTimestamp(), "timestampType": b.TimestampType().String(), "crc": b.CRC(), "producerId": b.ProducerID(), "producerEpoch": b.ProducerEpoch(),
@@ -293,17 +314,17 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 		}
 		return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d %s %s", offset, timestamp, name, text), map[string]any{"offset": offset, "timestamp": timestamp, "type": name, "payload": value})
 	}
-	var headers []jsonHeader
+	var headers []display.JSONHeader
 	shown := ""
 	for _, h := range r.Headers {
-		header := jsonHeader{Key: string(h.Key)}
-		header.Value, header.ValueBase64 = jsonText(h.Value)
+		header := display.JSONHeader{Key: string(h.Key)}
+		header.Value, header.ValueBase64 = display.JSONText(h.Value)
 		headers = append(headers, header)
 		shown += fmt.Sprintf(" header %q=%s", h.Key, quoted(h.Value))
 	}
 	fields := map[string]any{"offset": offset, "timestamp": timestamp}
 	put := func(name string, data []byte) {
-		text, encoded := jsonText(data)
+		text, encoded := display.JSONText(data)
 		if fields[name] = text; encoded != "" {
 			fields[name+"Base64"] = encoded
 		}
@@ -318,7 +339,7 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 
 // quoted shows bytes on one line: null, text in quotes, or base64.
 func quoted(data []byte) string {
-	text, encoded := jsonText(data)
+	text, encoded := display.JSONText(data)
 	switch {
 	case text != nil:
 		return strconv.Quote(*text)
@@ -330,3 +351,57 @@ func quoted(data []byte) string {
 
 // maxDumpedBatch bounds the decompressed bytes of a batch whose records are printed.
 const maxDumpedBatch = 128 << 20
+
+// dumpable are the kinds of file that dump reads, by the ends of their names, in the order in which it shows them.
+var dumpable = []string{
+	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState, "raft-state", ".checkpoint",
+	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
+}
+
+func dumpKind(path string) int {
+	base := filepath.Base(path)
+	return slices.IndexFunc(dumpable, func(kind string) bool { return strings.HasSuffix(base, kind) })
+}
+
+// path dumps a file, or every file of a directory that dump knows. Of a data directory those are the files beside the
+// partitions, which are named.
+func (d *dumper) path(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return badArgument("log dump: %w", err)
+	}
+	if !info.IsDir() {
+		return d.file(path)
+	}
+	entries, err := os.ReadDir(path)
+	if err != nil {
+		return fmt.Errorf("log dump: %w", err)
+	}
+	var names, partitions []string
+	for _, entry := range entries {
+		switch {
+		case entry.IsDir() && partitionDir.MatchString(entry.Name()):
+			partitions = append(partitions, entry.Name())
+		case !entry.IsDir() && dumpKind(entry.Name()) >= 0:
+			names = append(names, entry.Name())
+		}
+	}
+	if len(names) == 0 && len(partitions) > 0 {
+		return badArgument("log dump: %s is a data directory: name a partition in it, such as %s", path, filepath.Join(path, partitions[len(partitions)-1]))
+	}
+	if len(names) == 0 {
+		return badArgument("log dump: %s holds no file that dump knows: name a data directory, or one of a partition such as stele-data/orders-0", path)
+	}
+	slices.SortStableFunc(names, func(a, b string) int { return dumpKind(a) - dumpKind(b) })
+	for _, name := range names {
+		if err := d.file(filepath.Join(path, name)); err != nil {
+			return err
+		}
+	}
+	for _, name := range partitions {
+		if err := d.line(filepath.Join(path, name), "partition", filepath.Join(path, name), map[string]any{}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,30 +1,27 @@
-package cli
+package admin
 
 import (
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/display"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// What the cause ledger adds to `group explain`: the APIs say how things stand, events say how that came about.
-
-// remark is something that happened to a group and that its offsets do not show, or not any more.
-type remark struct {
+// Remark is something that happened to a group and that its offsets do not show, or not any more.
+type Remark struct {
 	Time   time.Time `json:"time"`
 	What   string    `json:"what"`
 	Advice string    `json:"advice"`
 }
 
-const (
-	eventsShown   = 20      // below a table; JSON has all
-	eventsWatched = 200_000 // remembered by --watch
-)
+// maxRetainedEvents limits the events that an Explainer retains between calls.
+const maxRetainedEvents = 200_000
 
 // addRemoved adds the partitions whose committed offsets were removed: without them an expired group is no group at all.
-func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {
+func (x *Explanation) addRemoved(events []*ledger.Event, since time.Time) {
 	listed, gone := map[kafka.TopicPartition]bool{}, len(x.Partitions) == 0
 	for _, p := range x.Partitions {
 		listed[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = true
@@ -36,8 +33,8 @@ func (x *explanation) addRemoved(events []*ledger.Event, since time.Time) {
 	}
 }
 
-// consult picks the events that bear on the group. Those before since count only as causes of how a partition stands.
-func (x *explanation) consult(events []*ledger.Event, since time.Time) {
+// applyEvents picks the events that bear on the group. Those before since count only as causes of how a partition stands.
+func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 	clients, read := map[string]bool{}, map[kafka.TopicPartition]bool{}
 	for _, m := range x.Members {
 		clients[ledger.Client(m.ClientID, m.Host)] = true
@@ -45,7 +42,7 @@ func (x *explanation) consult(events []*ledger.Event, since time.Time) {
 	for _, p := range x.Partitions {
 		read[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}], read[kafka.TopicPartition{Topic: p.Topic, Partition: -1}] = true, true
 	}
-	x.Events, x.Remarks = []*ledger.Event{}, []remark{}
+	x.Events, x.Remarks = []*ledger.Event{}, []Remark{}
 	byTopic := map[string][]*ledger.Event{}
 	for _, e := range events {
 		ofNode := e.Topic == "" && (e.Kind == ledger.Disk || e.Kind == ledger.BrokerChange)
@@ -64,62 +61,62 @@ func (x *explanation) consult(events []*ledger.Event, since time.Time) {
 		p := &x.Partitions[i]
 		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		p.events = eventsOfLog(byTopic[p.Topic], at)
-		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool { return e.Kind == ledger.OffsetRemoved && concerns(e, at) })
-		x.remarkOnJumps(p, clients)
+		p.removed = lastEvent(byTopic[p.Topic], func(e *ledger.Event) bool { return e.Kind == ledger.OffsetRemoved && Concerns(e, at) })
+		x.remarkOnResets(p, clients)
 	}
 	x.remarkOnMembers()
 	x.remarkOnDisks()
-	x.Remarks = slices.DeleteFunc(x.Remarks, func(r remark) bool { return r.Time.Before(since) })
-	slices.SortStableFunc(x.Remarks, func(a, b remark) int { return a.Time.Compare(b.Time) })
+	x.Remarks = slices.DeleteFunc(x.Remarks, func(r Remark) bool { return r.Time.Before(since) })
+	slices.SortStableFunc(x.Remarks, func(a, b Remark) int { return a.Time.Compare(b.Time) })
 }
 
-func (x *explanation) remark(e *ledger.Event, advice, format string, args ...any) {
-	x.Remarks = append(x.Remarks, remark{e.Time, oneLine(fmt.Sprintf(format, args...)), advice})
+func (x *Explanation) addRemark(e *ledger.Event, advice, format string, args ...any) {
+	x.Remarks = append(x.Remarks, Remark{e.Time, display.OneLine(fmt.Sprintf(format, args...)), advice})
 }
 
-func (p *partitionExplanation) last(kind ledger.Kind) *ledger.Event {
+func (p *PartitionExplanation) last(kind ledger.Kind) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == kind })
 }
 
-// remarkOnJumps tells the jumps that are over: whoever is paged comes after the consumer has reset and committed again.
-func (x *explanation) remarkOnJumps(p *partitionExplanation, clients map[string]bool) {
+// remarkOnResets tells the jumps that are over: whoever is paged comes after the consumer has reset and committed again.
+func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string]bool) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
 	if e := lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == ledger.OutOfRange && clients[e.Actor] }); e != nil {
 		fetch := ledger.Decode[ledger.OutOfRangeInfo](e)
 		offset := fetch.Offset
-		why, advice := p.whoCut(offset), "commit with leader epochs: a consumer then goes on where the log was cut, and does not reset"
+		why, advice := p.truncationCause(offset), "commit with leader epochs: a consumer then goes on where the log was cut, and does not reset"
 		if offset < fetch.LogStart {
-			why, advice = p.whoDeleted(offset), "keep records for longer than consumers may be away; auto.offset.reset=none makes this an error instead of a jump"
+			why, advice = p.deletionCause(offset), "keep records for longer than consumers may be away; auto.offset.reset=none makes this an error instead of a jump"
 		}
-		x.remark(e, advice, "%s: %s asked for offset %d when the log was [%d, %d), so auto.offset.reset decided where it went on%s",
+		x.addRemark(e, advice, "%s: %s asked for offset %d when the log was [%d, %d), so auto.offset.reset decided where it went on%s",
 			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
 	}
 	if e := p.last(ledger.CommitMovedBack); e != nil {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
-		x.remark(e, "unless a reset or a truncation came just before, look for a seek in the program, or somebody's reset-offsets",
+		x.addRemark(e, "unless a reset or a truncation came just before, look for a seek in the program, or somebody's reset-offsets",
 			"%s: %s moved the committed offset back from %d to %d", name, e.Actor, moved.From, moved.To)
 	}
 	if e := p.last(ledger.UncleanElection); e != nil {
 		why := "with unclean.leader.election.enable=false a partition waits for a replica that is in sync"
 		// The request is told when it is answered, by another node: just before the election, or just after.
-		if asked := lastEvent(p.events, func(a *ledger.Event) bool {
+		if requested := lastEvent(p.events, func(a *ledger.Event) bool {
 			return a.Reason == ledger.UncleanElectionRequested && a.Time.Sub(e.Time).Abs() < time.Minute
-		}); asked != nil {
-			why = asked.Actor + " asked for this election, which no setting prevents"
+		}); requested != nil {
+			why = requested.Actor + " asked for this election, which no setting prevents"
 		}
-		x.remark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
+		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
 			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %d on is lost, and those offsets are used again", name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 	}
 	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
-		x.remark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
+		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
 	}
 	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
-		x.remark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
+		x.addRemark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
 	}
 }
 
 // remarkOnMembers reports members that left because of a timeout.
-func (x *explanation) remarkOnMembers() {
+func (x *Explanation) remarkOnMembers() {
 	for _, trouble := range []struct {
 		reason       ledger.Reason
 		what, advice string
@@ -132,13 +129,13 @@ func (x *explanation) remarkOnMembers() {
 		})
 		if len(left) > 0 {
 			e := left[len(left)-1]
-			x.remark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s", plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
+			x.addRemark(e, trouble.advice, "%s %s and dropped out of the group, last %s: %s", display.Plural(len(left), "member"), trouble.what, e.Actor, e.Cause)
 		}
 	}
 }
 
 // remarkOnDisks tells of log directories whose last word was a warning.
-func (x *explanation) remarkOnDisks() {
+func (x *Explanation) remarkOnDisks() {
 	seen := map[string]bool{}
 	for _, e := range slices.Backward(x.Events) {
 		dir := ledger.Decode[ledger.DiskInfo](e).Dir
@@ -147,41 +144,41 @@ func (x *explanation) remarkOnDisks() {
 			continue
 		}
 		if seen[where] = true; e.Warning {
-			x.remark(e, "stele cluster log-dirs shows its state and what takes the room; log.dir.reserve.bytes says how much is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
+			x.addRemark(e, "stele cluster log-dirs shows its state and what takes the room; log.dir.reserve.bytes says how much is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
 		}
 	}
 }
 
-// whoDeleted is the end of a sentence that says what took an offset from the start of the log; "" if that is not known.
-func (p *partitionExplanation) whoDeleted(offset int64) string {
+// deletionCause is the end of a sentence that says what took an offset from the start of the log; "" if that is not known.
+func (p *PartitionExplanation) deletionCause(offset int64) string {
 	for _, e := range p.events { // the first is the leader's, as a rule: followers only follow
 		if moved := ledger.Decode[ledger.LogStartInfo](e); e.Kind == ledger.LogStart && moved.From <= offset && offset < moved.To {
-			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, timeText(&e.Time), e.Cause)
+			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, display.Time(&e.Time), e.Cause)
 		}
 	}
 	return ""
 }
 
-// cutBelow is the last unclean election whose winner's log ended below an offset, or nil.
-func (p *partitionExplanation) cutBelow(offset int64) *ledger.Event {
+// uncleanElectionBelow is the last unclean election whose winner's log ended below an offset, or nil.
+func (p *PartitionExplanation) uncleanElectionBelow(offset int64) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool {
 		return e.Kind == ledger.UncleanElection && ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset < offset
 	})
 }
 
-// whoCut is as whoDeleted, for the end of the log.
-func (p *partitionExplanation) whoCut(offset int64) string {
-	e := p.cutBelow(offset)
+// truncationCause is as whoDeleted, for the end of the log.
+func (p *PartitionExplanation) truncationCause(offset int64) string {
+	e := p.uncleanElectionBelow(offset)
 	if e == nil {
 		return ""
 	}
-	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d", timeText(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
+	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d", display.Time(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 }
 
-// judgeByLedger finds what no API shows: an offset that is gone, and a cut below a commit that cannot be checked.
-func (p *partitionExplanation) judgeByLedger() bool {
+// diagnoseFromEvents finds what no API shows: an offset that is gone, and a cut below a commit that cannot be checked.
+func (p *PartitionExplanation) diagnoseFromEvents() bool {
 	if e := p.removed; e != nil && p.CommittedOffset < 0 {
-		p.say(findRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s", ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, timeText(&e.Time), e.Cause), "")
+		p.setFinding(FindingRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s", ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, display.Time(&e.Time), e.Cause), "")
 		if !p.topicGone {
 			p.Advice = "consumers begin by auto.offset.reset, and so skip or repeat records; choose the place with stele group reset-offsets before they start"
 			if e.Reason == ledger.TopicDeleted {
@@ -191,35 +188,20 @@ func (p *partitionExplanation) judgeByLedger() bool {
 		return true
 	}
 	// The group's last word on this log: if that came after the election, the commit is of the new history.
-	cut, commit := p.cutBelow(p.CommittedOffset), lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
+	cut, commit := p.uncleanElectionBelow(p.CommittedOffset), lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
 	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil || commit.Time.After(cut.Time) {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
-	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, findTruncated, "the log was cut below it"
+	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated, "the log was cut below it"
 	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
-		finding, below = findMaybeTruncated, "if it was made before this election, the log was cut below it"
+		finding, below = FindingMaybeTruncated, "if it was made before this election, the log was cut below it"
 	}
 	next := fmt.Sprintf("no consumer can notice that: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
 	if p.CommittedOffset > p.HighWatermark {
 		next = "a consumer is out of range and resets by auto.offset.reset"
 	}
-	p.say(finding, "the commit has no leader epoch, and "+below+p.whoCut(p.CommittedOffset)+"; "+next,
+	p.setFinding(finding, "the commit has no leader epoch, and "+below+p.truncationCause(p.CommittedOffset)+"; "+next,
 		fmt.Sprintf("go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
 	return true
-}
-
-// showEvidence prints the newest events below what they explain, and what is known to be missing.
-func (e *env) showEvidence(events []*ledger.Event, gaps []string) error {
-	if len(events) > eventsShown {
-		e.say("  the last %d of %d events (--output json has all):", eventsShown, len(events))
-		events = events[len(events)-eventsShown:]
-	} else if len(events) > 0 {
-		e.say("  events:")
-	}
-	err := e.showEvents("    ", events)
-	for _, gap := range gaps {
-		e.say("  note: %s", gap)
-	}
-	return err
 }

@@ -1,0 +1,62 @@
+package admin
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// BrokerLoad is a broker with what it leads and holds.
+type BrokerLoad struct {
+	Broker
+	Leads     int `json:"leads"`     // partitions
+	Replicas  int `json:"replicas"`  // of partitions, led ones included
+	OutOfSync int `json:"outOfSync"` // of these, not in sync
+}
+
+func BrokerLoads(ctx context.Context, client *kgo.Client) ([]*BrokerLoad, error) {
+	described := kmsg.NewPtrDescribeClusterRequest()
+	described.IncludeFencedBrokers = true
+	response, err := requestBootstrap(ctx, client, described)
+	if err == nil {
+		err = kerr.ErrorForCode(response.(*kmsg.DescribeClusterResponse).ErrorCode)
+	}
+	if err != nil {
+		return nil, WrapError("describe the cluster", err)
+	}
+	brokers, byID := []*BrokerLoad{}, map[int32]*BrokerLoad{}
+	for _, b := range response.(*kmsg.DescribeClusterResponse).Brokers {
+		rack := ""
+		if b.Rack != nil {
+			rack = *b.Rack
+		}
+		load := &BrokerLoad{Broker: Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced}}
+		brokers, byID[b.NodeID] = append(brokers, load), load
+	}
+	metadata := kmsg.NewPtrMetadataRequest()
+	metadata.Topics = nil // all
+	if response, err = requestBootstrap(ctx, client, metadata); err != nil {
+		return nil, WrapError("list topics", err)
+	}
+	for _, topic := range response.(*kmsg.MetadataResponse).Topics {
+		for _, p := range topic.Partitions {
+			if leader := byID[p.Leader]; leader != nil {
+				leader.Leads++
+			}
+			for _, id := range p.Replicas {
+				if holder := byID[id]; holder != nil {
+					holder.Replicas++
+					holder.OutOfSync++
+				}
+			}
+			for _, id := range p.ISR {
+				if holder := byID[id]; holder != nil {
+					holder.OutOfSync--
+				}
+			}
+		}
+	}
+	return brokers, nil
+}

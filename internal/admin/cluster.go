@@ -1,0 +1,264 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+type Broker struct {
+	Broker int32  `json:"broker"`
+	Host   string `json:"host"`
+	Port   int32  `json:"port"`
+	Rack   string `json:"rack,omitempty"`
+	Fenced bool   `json:"fenced"`
+}
+
+func (b Broker) Address() string { return net.JoinHostPort(b.Host, fmt.Sprint(b.Port)) }
+
+type QuorumMember struct {
+	Node         int32  `json:"node"`
+	Role         string `json:"role"`
+	Address      string `json:"address,omitempty"` // where it was tried, when no controller is active
+	LogEndOffset int64  `json:"logEndOffset"`
+	Lag          int64  `json:"lag"`
+	LastFetch    string `json:"lastFetch,omitempty"`
+}
+
+type Cluster struct {
+	ClusterID     string         `json:"clusterId"`
+	Brokers       []Broker       `json:"brokers"`
+	QuorumLeader  int32          `json:"quorumLeader"`
+	QuorumEpoch   int32          `json:"quorumEpoch"`
+	HighWatermark int64          `json:"metadataHighWatermark"`
+	Quorum        []QuorumMember `json:"quorum"`
+	Topics        int            `json:"topics"`
+	Partitions    int            `json:"partitions"`
+	Leaderless    int            `json:"leaderlessPartitions"`
+	UnderISR      int            `json:"underReplicatedPartitions"`
+	LogDirs       []LogDir       `json:"logDirs"`
+	Features      []Feature      `json:"features"`
+	// Missing says what could not be found out, and why: the rest is shown all the same.
+	Missing []string `json:"missing"`
+	// Warnings name the internal topics that have too few replicas, with the command that repairs each.
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// Feature is a feature with its finalized level, 0 for none, and the levels that the node which was asked serves.
+// A level beyond those was finalized before the disk was taken over from Apache Kafka.
+type Feature struct {
+	Name  string `json:"name"`
+	Level int16  `json:"level"`
+	Min   int16  `json:"min"`
+	Max   int16  `json:"max"`
+}
+
+func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
+	view := Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Brokers: []Broker{}, Quorum: []QuorumMember{}}
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeFencedBrokers = true
+	response, err := req.RequestWith(ctx, client)
+	if err != nil {
+		return view, WrapError("describe the cluster", err)
+	}
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		return view, WrapError("describe the cluster", err)
+	}
+	view.ClusterID = response.ClusterID
+	for _, b := range response.Brokers {
+		rack := ""
+		if b.Rack != nil {
+			rack = *b.Rack
+		}
+		view.Brokers = append(view.Brokers, Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced})
+	}
+	view.describeParts(ctx, client)
+	return view, nil
+}
+
+// describeParts fills in the rest, several parts at a time. Each writes fields of its own.
+func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
+	var parts sync.WaitGroup
+	var mu sync.Mutex
+	part := func(describe func(ctx context.Context) []error) {
+		parts.Go(func() {
+			limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+			defer cancel()
+			for _, err := range describe(limited) {
+				mu.Lock()
+				v.Missing = append(v.Missing, describeTimeout(err).Error())
+				mu.Unlock()
+			}
+		})
+	}
+	one := func(err error) []error {
+		if err != nil {
+			return []error{err}
+		}
+		return nil
+	}
+	v.Missing, v.Features = []string{}, []Feature{}
+	part(func(ctx context.Context) []error { return one(readFeatures(ctx, client, v)) })
+	part(func(ctx context.Context) []error { return one(countTopics(ctx, client, v)) })
+	parts.Wait() // on the same connection they would stand behind a question that no controller answers
+	part(func(limited context.Context) []error {
+		err := readQuorum(limited, client, v)
+		if err != nil {
+			v.Quorum = probeControllers(ctx, client, v.ClusterID)
+		}
+		return one(err)
+	})
+	part(func(ctx context.Context) (errs []error) {
+		v.LogDirs, errs = volumesOfEach(ctx, client, v.Brokers)
+		return errs
+	})
+	parts.Wait()
+	slices.Sort(v.Missing)
+}
+
+func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = nil // all
+	response, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		view.Topics, view.Partitions, view.Leaderless, view.UnderISR = -1, -1, -1, -1
+		return WrapError("list topics", err)
+	}
+	topics := response.(*kmsg.MetadataResponse).Topics
+	brokers := len(response.(*kmsg.MetadataResponse).Brokers)
+	view.Topics = len(topics)
+	for _, topic := range topics {
+		view.Partitions += len(topic.Partitions)
+		name, replicas := stringOrEmpty(topic.Topic), brokers
+		for _, p := range topic.Partitions {
+			replicas = min(replicas, len(p.Replicas))
+			if p.Leader < 0 {
+				view.Leaderless++
+			}
+			if len(p.ISR) < len(p.Replicas) {
+				view.UnderISR++
+			}
+		}
+		if repair := config.ReplicationRepair(config.Defaults(), name, replicas, brokers); repair != "" {
+			view.Warnings = append(view.Warnings,
+				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, display.Plural(replicas, "replica"), brokers, repair))
+		}
+	}
+	return nil
+}
+
+func readQuorum(ctx context.Context, client *kgo.Client, view *Cluster) error {
+	req := kmsg.NewPtrDescribeQuorumRequest()
+	topic := kmsg.NewDescribeQuorumRequestTopic()
+	topic.Topic = kafka.MetadataTopic
+	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
+	req.Topics = append(req.Topics, topic)
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return WrapError("describe the quorum", err)
+	}
+	response := resp.(*kmsg.DescribeQuorumResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		return WrapError("describe the quorum", err)
+	}
+	for _, t := range response.Topics {
+		for _, p := range t.Partitions {
+			if err := quorumError(p.ErrorCode); err != nil {
+				return err
+			}
+			view.QuorumLeader, view.QuorumEpoch, view.HighWatermark = p.LeaderID, p.LeaderEpoch, p.HighWatermark
+			for _, voter := range p.CurrentVoters {
+				view.addQuorum("voter", voter)
+			}
+			for _, observer := range p.Observers {
+				view.addQuorum("observer", observer)
+			}
+		}
+	}
+	return nil
+}
+
+// quorumError is what the error code of DescribeQuorum's one partition means.
+func quorumError(code int16) error {
+	switch err := kerr.ErrorForCode(code); err {
+	case nil:
+		return nil
+	case kerr.NotLeaderForPartition:
+		return errors.New("describe the quorum: no controller is active; that takes a majority of the voters")
+	default:
+		return WrapError("describe the quorum", err)
+	}
+}
+
+func readFeatures(ctx context.Context, client *kgo.Client, view *Cluster) error {
+	req := kmsg.NewPtrApiVersionsRequest()
+	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele", "cli"
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return WrapError("describe the features", err)
+	}
+	response := resp.(*kmsg.ApiVersionsResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		return WrapError("describe the features", err)
+	}
+	features := map[string]Feature{}
+	for _, f := range response.SupportedFeatures {
+		features[f.Name] = Feature{Name: f.Name, Min: f.MinVersion, Max: f.MaxVersion}
+	}
+	for _, f := range response.FinalizedFeatures {
+		one := features[f.Name]
+		one.Name, one.Level = f.Name, f.MaxVersionLevel
+		features[f.Name] = one
+	}
+	for _, name := range slices.Sorted(maps.Keys(features)) {
+		view.Features = append(view.Features, features[name])
+	}
+	return nil
+}
+
+func (v *Cluster) addQuorum(role string, r kmsg.DescribeQuorumResponseTopicPartitionReplicaState) {
+	if role == "voter" && r.ReplicaID == v.QuorumLeader {
+		role = "leader"
+	}
+	member := QuorumMember{Node: r.ReplicaID, Role: role, LogEndOffset: r.LogEndOffset, Lag: -1}
+	if r.LogEndOffset >= 0 && v.HighWatermark >= 0 {
+		member.Lag = max(v.HighWatermark-r.LogEndOffset, 0)
+	}
+	if r.LastFetchTimestamp >= 0 {
+		member.LastFetch = time.UnixMilli(r.LastFetchTimestamp).Format(time.RFC3339)
+	}
+	v.Quorum = append(v.Quorum, member)
+}
+
+// DescribeFeatures returns the supported and finalized features, sorted by name (KIP-584).
+func DescribeFeatures(ctx context.Context, client *kgo.Client) ([]Feature, error) {
+	view := Cluster{Features: []Feature{}}
+	err := readFeatures(ctx, client, &view)
+	return view.Features, err
+}
+
+// UpdateFeatures applies all feature updates of req, or none (KIP-584).
+func UpdateFeatures(ctx context.Context, client *kgo.Client, req *kmsg.UpdateFeaturesRequest) error {
+	resp, err := req.RequestWith(ctx, client)
+	text := ""
+	if err == nil {
+		err, text = kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage)
+	}
+	if err != nil {
+		return WrapError("update features", err, text)
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// ConfigTarget is whose configuration a command means.
+type ConfigTarget struct {
+	Topic      string
+	Broker     int32
+	AllBrokers bool
+}
+
+func (t *ConfigTarget) String() string {
+	switch {
+	case t.Topic != "":
+		return "topic " + t.Topic
+	case t.AllBrokers:
+		return "all brokers"
+	}
+	return "broker " + strconv.Itoa(int(t.Broker))
+}
+
+// Command is how the settings of t are listed.
+func (t *ConfigTarget) Command() string {
+	switch {
+	case t.Topic != "":
+		return "stele config get --topic " + t.Topic
+	case t.AllBrokers:
+		return "stele config get --all-brokers"
+	}
+	return "stele config get --broker " + strconv.Itoa(int(t.Broker))
+}
+
+// wrapError says of a request that no broker could take why that is so.
+func (t *ConfigTarget) wrapError(what string, err error) error {
+	what += " the configuration of " + t.String()
+	var protocol *kerr.Error
+	if t.Topic == "" && !t.AllBrokers && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
+		return fmt.Errorf("%s: there is no such broker; `stele cluster describe` lists them", what)
+	}
+	return WrapError(what, err)
+}
+
+func (t *ConfigTarget) brokers() []int32 {
+	if t.AllBrokers {
+		return nil
+	}
+	return []int32{t.Broker}
+}
+
+func DescribeConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget) ([]kadm.Config, error) {
+	var resources kadm.ResourceConfigs
+	var err error
+	if target.Topic != "" {
+		resources, err = adm.DescribeTopicConfigs(ctx, target.Topic)
+	} else {
+		resources, err = adm.DescribeBrokerConfigs(ctx, target.brokers()...)
+	}
+	if err != nil {
+		return nil, target.wrapError("show", err)
+	}
+	var entries []kadm.Config
+	for _, resource := range resources {
+		if resource.Err != nil {
+			return nil, WrapError("show the configuration of "+target.String(), resource.Err, resource.ErrMessage)
+		}
+		entries = append(entries, resource.Configs...)
+	}
+	slices.SortFunc(entries, func(a, b kadm.Config) int { return strings.Compare(a.Key, b.Key) })
+	return entries, nil
+}
+
+// CheckRemovals refuses to remove what is no setting: brokers take that for done. Of all
+// brokers nobody lists what could be set, so any name goes.
+func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, names []string) error {
+	if len(names) == 0 || target.AllBrokers {
+		return nil
+	}
+	entries, err := DescribeConfigs(ctx, adm, target)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(entries, func(c kadm.Config) bool { return c.Key == name }) {
+			return fmt.Errorf("change the configuration of %s: no setting is called %s; `%s --all` lists them", target.String(), name, target.Command())
+		}
+	}
+	return nil
+}
+
+// awaitConfigs waits, for a second at most, until the broker that is asked has read the
+// change from the metadata log, so that whoever made it sees it.
+func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for {
+		entries, err := DescribeConfigs(ctx, adm, target)
+		shown := map[string]kadm.Config{}
+		for _, entry := range entries {
+			shown[entry.Key] = entry
+		}
+		pending := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool {
+			entry, ok := shown[c.Name]
+			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig || entry.Source == kmsg.ConfigSourceDynamicBrokerConfig || entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+			return dynamic != (c.Op == kadm.SetConfig) || dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value
+		})
+		if err == nil && !pending {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// AlterConfigs applies incremental changes (KIP-339) and waits briefly until they are visible. With dryRun it only
+// validates them.
+func AlterConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool) error {
+	var results kadm.AlterConfigsResponses
+	var err error
+	switch {
+	case target.Topic != "" && dryRun:
+		results, err = adm.ValidateAlterTopicConfigs(ctx, changes, target.Topic)
+	case target.Topic != "":
+		results, err = adm.AlterTopicConfigs(ctx, changes, target.Topic)
+	case dryRun:
+		results, err = adm.ValidateAlterBrokerConfigs(ctx, changes, target.brokers()...)
+	default:
+		results, err = adm.AlterBrokerConfigs(ctx, changes, target.brokers()...)
+	}
+	what := "change the configuration of " + target.String()
+	if err != nil {
+		return target.wrapError("change", err)
+	}
+	for _, result := range results {
+		if result.Err != nil {
+			return WrapError(what, result.Err, result.ErrMessage)
+		}
+	}
+	if !dryRun {
+		awaitConfigs(ctx, adm, target, changes)
+	}
+	return nil
+}

@@ -1,0 +1,58 @@
+package admin
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+)
+
+// advice turns the protocol's errors into what to do about them.
+var advice = map[*kerr.Error]string{
+	kerr.DuplicateVoter:            "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
+	kerr.TopicAlreadyExists:        "choose another name, or `stele topic alter` to change it",
+	kerr.UnknownTopicOrPartition:   "no such topic; `stele topic list` shows those that exist",
+	kerr.InvalidTopicException:     "use letters, digits, dot, dash and underscore, at most 249 of them",
+	kerr.InvalidReplicationFactor:  "there are fewer brokers than replicas asked for; `stele cluster describe` lists them",
+	kerr.InvalidPartitions:         "the number of partitions must be positive, and can only grow",
+	kerr.NonEmptyGroup:             "the group has members; stop its consumers first",
+	kerr.GroupIDNotFound:           "no such group; `stele group list` shows those that exist",
+	kerr.InvalidConfig:             "names and values are Kafka's; `stele config get --topic TOPIC --all`, or --broker ID --all, lists them",
+	kerr.MessageTooLarge:           "the topic's max.message.bytes is lower; `stele config get --topic TOPIC max.message.bytes` shows it",
+	kerr.TopicDeletionDisabled:     "the broker runs with delete.topic.enable=false",
+	kerr.NotLeaderForPartition:     "leadership just moved; try again",
+	kerr.BrokerIDNotRegistered:     "no such broker; `stele cluster describe` lists them",
+	kerr.MismatchedEndpointType:    "a controller listens there; name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default",
+	kerr.CoordinatorNotAvailable:   "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
+	kerr.CoordinatorLoadInProgress: "the coordinator is loading; try again",
+	kerr.TransactionalIDNotFound:   "no such transactional id; `stele txn list` shows those that exist",
+}
+
+// WrapError says what failed, on what, and what to do.
+func WrapError(what string, err error, message ...string) error {
+	detail := ""
+	for _, m := range message {
+		if m != "" {
+			detail = " (" + m + ")"
+		}
+	}
+	var protocol *kerr.Error
+	if errors.As(err, &protocol) {
+		if strings.HasPrefix(detail, " ("+protocol.Message+":") {
+			detail = "" // the broker only repeats the name of its error
+		}
+		if todo := advice[protocol]; todo != "" {
+			return fmt.Errorf("%s: %s%s: %s", what, protocol.Message, detail, todo)
+		}
+		if detail != "" {
+			return fmt.Errorf("%s: %s%s", what, protocol.Message, detail) // says more than the error's description, which guesses
+		}
+		return fmt.Errorf("%s: %s: %s", what, protocol.Message, protocol.Description)
+	}
+	return fmt.Errorf("%s: %w%s", what, err, detail)
+}
+
+func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
+
+func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }

@@ -1,0 +1,415 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
+)
+
+// Explanation is what is known of a group's offsets, and what it comes to.
+type Explanation struct {
+	Group       string                 `json:"group"`
+	At          time.Time              `json:"at"`
+	State       string                 `json:"state"`
+	Protocol    string                 `json:"protocol"`
+	Coordinator int32                  `json:"coordinator"`
+	Members     []GroupMember          `json:"members"`
+	Partitions  []PartitionExplanation `json:"partitions"`
+	Verdict     string                 `json:"verdict"`
+	Remarks     []Remark               `json:"remarks"`
+	Events      []*ledger.Event        `json:"events"`         // of the group, its partitions, brokers and disks
+	Gaps        []string               `json:"gaps,omitempty"` // why events may be missing
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+}
+
+// PartitionExplanation is the facts of one partition and the verdict. Offsets and epochs that are not known are -1,
+// times and durations null.
+type PartitionExplanation struct {
+	Topic           string `json:"topic"`
+	Partition       int32  `json:"partition"`
+	Leader          int32  `json:"leader"`
+	LeaderEpoch     int32  `json:"leaderEpoch"`
+	CommittedOffset int64  `json:"committedOffset"`
+	CommittedEpoch  int32  `json:"committedLeaderEpoch"`
+	Metadata        string `json:"metadata,omitempty"`
+	MemberID        string `json:"memberId,omitempty"`
+
+	LogStart         int64 `json:"logStartOffset"`
+	HighWatermark    int64 `json:"highWatermark"`
+	LastStableOffset int64 `json:"lastStableOffset"`
+	// ResolvedEpoch and EpochEnd are what the leader says of the committed epoch.
+	ResolvedEpoch int32 `json:"epochAnswered"`
+	EpochEnd      int64 `json:"epochEndOffset"`
+
+	LogStartTime *time.Time `json:"logStartTime"`
+	NextTime     *time.Time `json:"nextRecordTime"` // of the first record that is not consumed
+	LogEndTime   *time.Time `json:"logEndTime"`     // the largest
+
+	Lag       int64    `json:"lag"`        // records to the high watermark, from the log start if the commit is below it
+	StableLag int64    `json:"stableLag"`  // to the last stable offset
+	LagTime   *Seconds `json:"lagSeconds"` // age of the first record that is not consumed
+	// UntilRetention is when, at the earliest, retention takes the record at the commit.
+	UntilRetention *Seconds `json:"untilRetentionSeconds"`
+	ProduceRate    *float64 `json:"producedPerSecond"` // with --watch, since the look before
+	ConsumeRate    *float64 `json:"consumedPerSecond"`
+
+	// OpenTransactionFrom is where the first open transaction begins, and OpenProducer whose it is.
+	OpenTransactionFrom int64  `json:"openTransactionFrom"`
+	OpenProducer        int64  `json:"openTransactionProducerId"`
+	OpenTransactionalID string `json:"openTransactionalId,omitempty"`
+
+	// Recent is how many records were written in the last 15 minutes, RecentElsewhere the mean of the topic's other partitions.
+	Recent          int64 `json:"recentRecords"`
+	RecentElsewhere int64 `json:"recentRecordsElsewhere"`
+
+	Finding string `json:"finding"`
+	Verdict string `json:"verdict"`
+	Advice  string `json:"advice,omitempty"`
+
+	events    []*ledger.Event // of this log, and of this group on it
+	removed   *ledger.Event   // the last removal of the committed offset, or nil
+	topicGone bool
+	problem   string // of the partition, as the broker named it
+	retention retentionPolicy
+	size      int64 // bytes of the leader's log, -1
+}
+
+// Seconds is a duration that JSON holds in seconds.
+type Seconds time.Duration
+
+// MarshalJSON is the whole seconds.
+func (s Seconds) MarshalJSON() ([]byte, error) {
+	return strconv.AppendInt(nil, int64(time.Duration(s)/time.Second), 10), nil
+}
+
+// Explainer diagnoses one consumer group, once or repeatedly. It is not safe for concurrent use.
+type Explainer struct {
+	client   *kgo.Client
+	group    string
+	since    time.Duration
+	reader   *EventReader
+	events   []*ledger.Event
+	previous *Explanation
+}
+
+// NewExplainer returns an Explainer whose results list the events that are no older than since.
+func NewExplainer(client *kgo.Client, group string, since time.Duration) *Explainer {
+	return &Explainer{client: client, group: group, since: since, reader: NewEventReader(client)}
+}
+
+// Explain returns the current diagnosis. From the second call on it includes the produce and consume rates since the
+// previous call. It fails if the group is unknown or its coordinator is unavailable.
+func (e *Explainer) Explain(ctx context.Context) (Explanation, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout)
+	defer cancel()
+	fresh, gaps := e.reader.NextAvailable(ctx)
+	e.events = append(e.events[max(0, len(e.events)-maxRetainedEvents):], fresh...)
+	x, err := explain(ctx, e.client, e.group, e.events, e.since)
+	if err != nil {
+		return x, err
+	}
+	if e.previous != nil {
+		x.rates(e.previous)
+	}
+	x.diagnose()
+	x.Gaps, e.previous = gaps, &x
+	if e.reader.Missing != nil {
+		x.Missing = append(x.Missing, e.reader.Missing)
+	}
+	for _, p := range x.Partitions {
+		if !p.topicGone && p.HighWatermark < 0 {
+			x.Missing = append(x.Missing, offsetsMissing(p.Topic))
+		}
+	}
+	return x, nil
+}
+
+// explain gathers the facts. What the caller has no right to see, or the brokers do not tell, is left out.
+func explain(ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration) (Explanation, error) {
+	now := time.Now()
+	what, adm := "explain group "+group, kadm.NewClient(client)
+	x, owner, err := membersOf(ctx, adm, "explain group "+group, group)
+	if err != nil {
+		return x, err
+	}
+	x.At = now
+	committed, err := adm.FetchOffsets(ctx, group)
+	if err != nil {
+		return x, WrapError(what, err)
+	}
+	remembered := slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Group == group })
+	if !remembered && len(committed) == 0 && len(owner) == 0 && len(x.Members) == 0 && (x.State == "Dead" || x.State == "") {
+		return x, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
+	}
+	committed.Each(func(o kadm.OffsetResponse) {
+		x.Partitions = append(x.Partitions, newPartitionExplanation(kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.At, o.LeaderEpoch, o.Metadata))
+	})
+	for at := range owner {
+		if _, ok := committed.Lookup(at.Topic, at.Partition); !ok {
+			x.Partitions = append(x.Partitions, newPartitionExplanation(at, -1, -1, ""))
+		}
+	}
+	x.addRemoved(events, now.Add(-since))
+	slices.SortFunc(x.Partitions, func(a, b PartitionExplanation) int {
+		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
+			return c
+		}
+		return int(a.Partition - b.Partition)
+	})
+	for i := range x.Partitions {
+		p := &x.Partitions[i]
+		p.MemberID = owner[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+	}
+	x.applyEvents(events, now.Add(-since))
+	return x, x.queryLeaders(ctx, client, now)
+}
+
+func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32, metadata string) PartitionExplanation {
+	return PartitionExplanation{
+		Topic: at.Topic, Partition: at.Partition, Leader: -1, LeaderEpoch: -1, CommittedOffset: offset, CommittedEpoch: epoch, Metadata: metadata,
+		LogStart: -1, HighWatermark: -1, LastStableOffset: -1, ResolvedEpoch: -1, EpochEnd: -1, Lag: -1, StableLag: -1, OpenTransactionFrom: -1, OpenProducer: -1,
+		Recent: -1, RecentElsewhere: -1, size: -1,
+	}
+}
+
+// membersOf describes a group of either protocol, and says whose each partition is.
+func membersOf(ctx context.Context, adm *kadm.Client, what, group string) (Explanation, map[kafka.TopicPartition]string, error) {
+	x := Explanation{Group: group, Members: []GroupMember{}, Partitions: []PartitionExplanation{}}
+	owner := map[kafka.TopicPartition]string{}
+	described, err := adm.DescribeGroups(ctx, group)
+	if err != nil {
+		return x, owner, WrapError(what, err)
+	}
+	g := described[group]
+	x.State, x.Protocol, x.Coordinator = g.State, g.Protocol, g.Coordinator.NodeID
+	if g.Err == nil && g.State != "Dead" {
+		x.Members = classicMembers(g)
+	} else if next, err := adm.DescribeConsumerGroups(ctx, group); err == nil && next[group].Err == nil && next[group].State != "" {
+		g := next[group]
+		x.State, x.Protocol, x.Coordinator = g.State, "consumer", g.Coordinator.NodeID
+		for _, m := range g.Members {
+			member := GroupMember{MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{}}
+			if m.InstanceID != nil {
+				member.InstanceID = *m.InstanceID
+			}
+			for topic, partitions := range m.Assignment {
+				for p := range partitions {
+					member.Assigned[topic] = append(member.Assigned[topic], p)
+				}
+				slices.Sort(member.Assigned[topic])
+			}
+			x.Members = append(x.Members, member)
+		}
+	} else if g.Err != nil && !errors.Is(g.Err, kerr.GroupIDNotFound) {
+		return x, owner, WrapError(what, g.Err, g.ErrMessage)
+	}
+	for _, m := range x.Members {
+		for topic, partitions := range m.Assigned {
+			for _, p := range partitions {
+				owner[kafka.TopicPartition{Topic: topic, Partition: p}] = m.MemberID
+			}
+		}
+	}
+	return x, owner, nil
+}
+
+// queryLeaders fills in what leaders say.
+func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now time.Time) error {
+	if len(x.Partitions) == 0 {
+		return nil
+	}
+	what, adm := "explain group "+x.Group, kadm.NewClient(client)
+	var topics []string
+	requested, set := kadm.OffsetForLeaderEpochRequest{}, kadm.TopicsSet{}
+	for _, p := range x.Partitions {
+		if !slices.Contains(topics, p.Topic) {
+			topics = append(topics, p.Topic)
+		}
+		if p.CommittedEpoch >= 0 {
+			requested.Add(p.Topic, p.Partition, p.CommittedEpoch)
+		}
+		set.Add(p.Topic, p.Partition)
+	}
+	details, err := adm.ListTopicsWithInternal(ctx, topics...)
+	if err != nil {
+		return WrapError(what, err)
+	}
+	// Topics that are gone would spoil the other questions.
+	topics = slices.DeleteFunc(topics, func(name string) bool { return details[name].Err != nil })
+	var starts, ends, stable, newest, recent kadm.ListedOffsets
+	var epochs kadm.OffsetsForLeaderEpochs
+	var configs kadm.ResourceConfigs
+	var dirs kadm.DescribedAllLogDirs
+	var producers kadm.DescribedProducersTopics
+	if len(topics) > 0 {
+		for name := range requested {
+			if !slices.Contains(topics, name) {
+				delete(requested, name)
+				delete(set, name)
+			}
+		}
+		// What an error leaves open is said of the partition it concerns.
+		var all errgroup.Group
+		all.Go(func() error { starts, _ = ListOffsets(ctx, adm.ListStartOffsets, topics...); return nil })
+		all.Go(func() error { ends, _ = ListOffsets(ctx, adm.ListEndOffsets, topics...); return nil })
+		all.Go(func() error { stable, _ = ListOffsets(ctx, adm.ListCommittedOffsets, topics...); return nil })
+		all.Go(func() error { newest, _ = adm.ListMaxTimestampOffsets(ctx, topics...); return nil })
+		all.Go(func() error {
+			recent, _ = adm.ListOffsetsAfterMilli(ctx, now.Add(-recentTime).UnixMilli(), topics...)
+			return nil
+		})
+		all.Go(func() error { configs, _ = adm.DescribeTopicConfigs(ctx, topics...); return nil })
+		all.Go(func() error { dirs, _ = adm.DescribeAllLogDirs(ctx, set); return nil })
+		all.Go(func() error { producers, _ = adm.DescribeProducers(ctx, set); return nil })
+		if len(requested) > 0 {
+			all.Go(func() error { epochs, _ = adm.OffsetForLeaderEpoch(ctx, requested); return nil })
+		}
+		_ = all.Wait()
+	}
+	var reads errgroup.Group
+	reads.SetLimit(8)
+	for i := range x.Partitions {
+		p := &x.Partitions[i]
+		detail, ok := details[p.Topic].Partitions[p.Partition]
+		if !ok || details[p.Topic].Err != nil {
+			p.topicGone = true
+			continue
+		}
+		p.Leader, p.LeaderEpoch = detail.Leader, detail.LeaderEpoch
+		if detail.Err != nil {
+			p.problem = detail.Err.Error()
+		}
+		p.LogStart, p.HighWatermark, p.LastStableOffset = offsetIn(starts, p), offsetIn(ends, p), offsetIn(stable, p)
+		if o, ok := newest.Lookup(p.Topic, p.Partition); ok && o.Err == nil && o.Timestamp >= 0 {
+			p.LogEndTime = timeFromMillis(o.Timestamp)
+		}
+		if e, ok := epochs[p.Topic][p.Partition]; ok && e.Err == nil {
+			p.ResolvedEpoch, p.EpochEnd = e.LeaderEpoch, e.EndOffset
+		}
+		p.countRecent(recent[p.Topic], ends[p.Topic])
+		p.retention = retentionFrom(configs, p.Topic)
+		dirs.Each(func(d kadm.DescribedLogDir) {
+			if held, ok := d.Topics.Lookup(p.Topic, p.Partition); ok && d.Broker == p.Leader && !held.IsFuture {
+				p.size = held.Size
+			}
+		})
+		for _, d := range producers[p.Topic].Partitions[p.Partition].ActiveProducers {
+			if from := d.CurrentTxnStartOffset; from >= 0 && (p.OpenTransactionFrom < 0 || from < p.OpenTransactionFrom) {
+				p.OpenTransactionFrom, p.OpenProducer = from, d.ProducerID
+			}
+		}
+		reads.Go(func() error {
+			at := partitionLeader{details[p.Topic].ID, p.Topic, p.Partition, p.Leader}
+			if p.LogStart >= 0 && p.LogStart < p.HighWatermark {
+				p.LogStartTime = at.timeOf(ctx, client, p.LogStart)
+			}
+			if next := max(p.CommittedOffset, p.LogStart); p.CommittedOffset >= 0 && next < p.HighWatermark {
+				p.NextTime = at.timeOf(ctx, client, next)
+			}
+			return nil
+		})
+	}
+	_ = reads.Wait()
+	x.nameTransactions(ctx, adm)
+	for i := range x.Partitions {
+		x.Partitions[i].measure(now)
+	}
+	return nil
+}
+
+// countRecent compares what was written lately to this partition and to the others of its topic.
+func (p *PartitionExplanation) countRecent(from, to map[int32]kadm.ListedOffset) {
+	var sum, others int64
+	for id, start := range from {
+		switch end, ok := to[id]; {
+		case !ok || end.Err != nil || start.Err != nil || start.Offset < 0:
+		case id == p.Partition:
+			p.Recent = max(0, end.Offset-start.Offset)
+		default:
+			sum, others = sum+max(0, end.Offset-start.Offset), others+1
+		}
+	}
+	if others > 0 {
+		p.RecentElsewhere = sum / others
+	}
+}
+
+func offsetIn(listed kadm.ListedOffsets, p *PartitionExplanation) int64 {
+	if o, ok := listed.Lookup(p.Topic, p.Partition); ok && o.Err == nil {
+		return o.Offset
+	}
+	return -1
+}
+
+func timeFromMillis(ms int64) *time.Time {
+	at := time.UnixMilli(ms).UTC()
+	return &at
+}
+
+// nameTransactions finds the transactional ids of the producers whose transactions are open.
+func (x *Explanation) nameTransactions(ctx context.Context, adm *kadm.Client) {
+	var producers []int64
+	for _, p := range x.Partitions {
+		if p.OpenProducer >= 0 {
+			producers = append(producers, p.OpenProducer)
+		}
+	}
+	if producers == nil {
+		return
+	}
+	listed, _ := adm.ListTransactions(ctx, producers, nil) // without it there is still the producer id
+	for _, txn := range listed {
+		for i := range x.Partitions {
+			if p := &x.Partitions[i]; p.OpenProducer == txn.ProducerID {
+				p.OpenTransactionalID = txn.TxnID
+			}
+		}
+	}
+}
+
+// retentionPolicy is a topic's rules, -1 for no limit.
+type retentionPolicy struct {
+	deletes   bool
+	ms, bytes int64
+}
+
+func retentionFrom(configs kadm.ResourceConfigs, topic string) retentionPolicy {
+	r := retentionPolicy{ms: -1, bytes: -1}
+	c, err := configs.On(topic, nil)
+	if err != nil || c.Err != nil {
+		return r
+	}
+	for _, config := range c.Configs {
+		value := config.MaybeValue()
+		switch config.Key {
+		case "cleanup.policy":
+			r.deletes = strings.Contains(value, "delete")
+		case "retention.ms":
+			r.ms = parseOr(value, -1)
+		case "retention.bytes":
+			r.bytes = parseOr(value, -1)
+		}
+	}
+	return r
+}
+
+func parseOr(text string, otherwise int64) int64 {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return otherwise
+	}
+	return n
+}

@@ -1,0 +1,294 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+// GroupOffset is a partition that the group committed for or that is assigned to a member. What is not known, or
+// not committed, is -1.
+type GroupOffset struct {
+	Topic           string `json:"topic"`
+	Partition       int32  `json:"partition"`
+	CommittedOffset int64  `json:"committedOffset"`
+	CommittedEpoch  int32  `json:"committedLeaderEpoch"`
+	HighWatermark   int64  `json:"highWatermark"`
+	Lag             int64  `json:"lag"`
+	MemberID        string `json:"memberId,omitempty"`
+	Metadata        string `json:"metadata,omitempty"`
+}
+
+type GroupMember struct {
+	MemberID   string             `json:"memberId"`
+	InstanceID string             `json:"instanceId,omitempty"`
+	ClientID   string             `json:"clientId"`
+	Host       string             `json:"host"`
+	Assigned   map[string][]int32 `json:"assigned"`
+}
+
+type Group struct {
+	Group       string        `json:"group"`
+	State       string        `json:"state"`
+	Protocol    string        `json:"protocol"`
+	Coordinator int32         `json:"coordinator"`
+	Members     []GroupMember `json:"members"`
+	Offsets     []GroupOffset `json:"offsets"`
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+}
+
+func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, error) {
+	what := "describe group " + group
+	x, owner, err := membersOf(ctx, adm, what, group)
+	if err != nil {
+		return Group{}, err
+	}
+	committed, err := adm.FetchOffsets(ctx, group)
+	if err != nil {
+		return Group{}, WrapError(what, err)
+	}
+	if x.State == "Dead" && len(committed) == 0 {
+		return Group{}, fmt.Errorf("%s: no such group; `stele group list` shows those that exist", what)
+	}
+	view := Group{Group: group, State: x.State, Protocol: x.Protocol, Coordinator: x.Coordinator, Members: x.Members, Offsets: []GroupOffset{}}
+	offsets := committed.Sorted()
+	for tp := range owner {
+		if _, ok := committed.Lookup(tp.Topic, tp.Partition); !ok { // assigned, and nothing committed yet
+			offsets = append(offsets, kadm.OffsetResponse{Offset: kadm.Offset{Topic: tp.Topic, Partition: tp.Partition, At: -1, LeaderEpoch: -1}})
+		}
+	}
+	slices.SortFunc(offsets, func(a, b kadm.OffsetResponse) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	var topics []string
+	for _, offset := range offsets {
+		if !slices.Contains(topics, offset.Topic) {
+			topics = append(topics, offset.Topic)
+		}
+	}
+	var ends kadm.ListedOffsets
+	if len(topics) > 0 {
+		var some *kadm.ShardErrors
+		if ends, err = ListOffsets(ctx, adm.ListEndOffsets, topics...); err != nil && !errors.As(err, &some) {
+			return Group{}, WrapError(what, err)
+		}
+	}
+	for _, offset := range offsets {
+		row := GroupOffset{
+			Topic: offset.Topic, Partition: offset.Partition, CommittedOffset: offset.At, CommittedEpoch: offset.LeaderEpoch,
+			HighWatermark: -1, Lag: -1, Metadata: offset.Metadata,
+			MemberID: owner[kafka.TopicPartition{Topic: offset.Topic, Partition: offset.Partition}],
+		}
+		if end, ok := ends.Lookup(offset.Topic, offset.Partition); ok && end.Err == nil {
+			row.HighWatermark = end.Offset
+			if offset.At >= 0 {
+				row.Lag = max(end.Offset-offset.At, 0)
+			}
+		} else if gone, _ := ends.Lookup(offset.Topic, -1); !IsUnknownTopic(gone.Err) {
+			view.Missing = append(view.Missing, offsetsMissing(offset.Topic))
+		}
+		view.Offsets = append(view.Offsets, row)
+	}
+	return view, nil
+}
+
+// classicMembers are the members of a group of the classic protocol, with what each has.
+func classicMembers(g kadm.DescribedGroup) []GroupMember {
+	members := []GroupMember{}
+	for _, m := range g.Members {
+		member := GroupMember{MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{}}
+		if m.InstanceID != nil {
+			member.InstanceID = *m.InstanceID
+		}
+		if assigned, ok := m.Assigned.AsConsumer(); ok {
+			for _, topic := range assigned.Topics {
+				member.Assigned[topic.Topic] = topic.Partitions
+			}
+		}
+		members = append(members, member)
+	}
+	return members
+}
+
+// ResetTarget is where a reset moves the offsets of a group to.
+type ResetTarget struct {
+	To      Position
+	Topics  []string
+	Execute bool
+}
+
+type offsetTarget struct {
+	Offset      int64
+	LeaderEpoch int32
+}
+
+// targetOffsets turns the wish into an offset per partition, clamped to what the
+// log holds.
+func targetOffsets(ctx context.Context, adm *kadm.Client, target ResetTarget, committed kadm.OffsetResponses, starts, ends kadm.ListedOffsets) (map[kafka.TopicPartition]offsetTarget, error) {
+	listed, shift, fixed := ends, int64(0), int64(-1)
+	relative := false
+	var err error
+	switch position := target.To; position.Kind {
+	case FromEarliest:
+		listed = starts
+	case FromLatest:
+	case FromOffset:
+		fixed = position.Value
+	case FromTime:
+		if listed, err = adm.ListOffsetsAfterMilli(ctx, position.Value, target.Topics...); err != nil {
+			return nil, WrapError("list offsets by timestamp", err)
+		}
+	case FromShift:
+		relative, shift = true, position.Value
+	}
+	wanted := map[kafka.TopicPartition]offsetTarget{}
+	var problem error
+	ends.Each(func(end kadm.ListedOffset) {
+		start, _ := starts.Lookup(end.Topic, end.Partition)
+		found, ok := listed.Lookup(end.Topic, end.Partition)
+		if err := cmp.Or(end.Err, start.Err, found.Err); err != nil {
+			problem = WrapError("look up offsets of topic "+end.Topic, err)
+			return
+		}
+		key := kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}
+		at := offsetTarget{Offset: end.Offset, LeaderEpoch: -1}
+		switch {
+		case relative:
+			old, ok := committed.Lookup(end.Topic, end.Partition)
+			if !ok || old.At < 0 {
+				return
+			}
+			at.Offset = old.At + shift
+		case fixed >= 0:
+			at.Offset = fixed
+		default:
+			if ok && found.Offset >= 0 {
+				at = offsetTarget{Offset: found.Offset, LeaderEpoch: found.LeaderEpoch}
+			}
+		}
+		switch {
+		case at.Offset <= start.Offset:
+			at = offsetTarget{Offset: start.Offset, LeaderEpoch: start.LeaderEpoch}
+		case at.Offset >= end.Offset:
+			at = offsetTarget{Offset: end.Offset, LeaderEpoch: end.LeaderEpoch}
+		}
+		wanted[key] = at
+	})
+	return wanted, problem
+}
+
+// Position is a place in a log as a person writes it.
+type Position struct {
+	Kind  PositionKind
+	Value int64
+}
+
+type PositionKind int
+
+const (
+	FromEarliest PositionKind = iota
+	FromLatest
+	FromOffset
+	FromTime  // value: milliseconds since the epoch
+	FromShift // value: offsets to move by
+)
+
+// ListedGroup is one entry of ListGroups.
+type ListedGroup struct {
+	Group        string `json:"group"`
+	State        string `json:"state"`
+	ProtocolType string `json:"protocolType"`
+	Coordinator  int32  `json:"coordinator"`
+}
+
+// ListGroups returns the groups in the given states, or all groups, sorted by name. missing is set if some
+// coordinators are unavailable, err if all are.
+func ListGroups(ctx context.Context, client *kgo.Client, states []string) (listed []ListedGroup, missing, err error) {
+	req := kmsg.NewPtrListGroupsRequest()
+	req.StatesFilter = states
+	shards, missing, err := requestCoordinators(ctx, client, "list groups", kafka.GroupTopic, req,
+		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListGroupsResponse).ErrorCode })
+	if err != nil {
+		return nil, nil, err
+	}
+	groups := kadm.ListedGroups{}
+	for _, shard := range shards {
+		for _, g := range shard.Resp.(*kmsg.ListGroupsResponse).Groups {
+			groups[g.Group] = kadm.ListedGroup{
+				Group: g.Group, State: g.GroupState, ProtocolType: g.ProtocolType, Coordinator: shard.Meta.NodeID,
+			}
+		}
+	}
+	listed = []ListedGroup{}
+	for _, g := range groups.Sorted() {
+		listed = append(listed, ListedGroup{g.Group, g.State, g.ProtocolType, g.Coordinator})
+	}
+	return listed, missing, nil
+}
+
+// OffsetChange is the reset of one committed offset. From and Epoch are -1 if unknown.
+type OffsetChange struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"`
+	To        int64  `json:"to"`
+	Epoch     int32  `json:"leaderEpoch"`
+}
+
+// ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. isNew
+// reports that the group did not exist before.
+func ResetOffsets(ctx context.Context, adm *kadm.Client, group string, target ResetTarget) (rows []OffsetChange, isNew bool, err error) {
+	what := "reset offsets of group " + group
+	x, _, err := membersOf(ctx, adm, what, group)
+	if err != nil {
+		return nil, false, err
+	}
+	if len(x.Members) > 0 {
+		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, x.State, len(x.Members))
+	}
+	committed, err := adm.FetchOffsets(ctx, group)
+	if err != nil {
+		return nil, false, WrapError(what, err)
+	}
+	starts, err := ListOffsets(ctx, adm.ListStartOffsets, target.Topics...)
+	if err != nil {
+		return nil, false, WrapError(what, err)
+	}
+	ends, err := ListOffsets(ctx, adm.ListEndOffsets, target.Topics...)
+	if err != nil {
+		return nil, false, WrapError(what, err)
+	}
+	wanted, err := targetOffsets(ctx, adm, target, committed, starts, ends)
+	if err != nil {
+		return nil, false, err
+	}
+	rows = []OffsetChange{}
+	commit := kadm.Offsets{}
+	for _, end := range ends.Offsets().Sorted() {
+		at, ok := wanted[kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}]
+		if !ok {
+			continue
+		}
+		from := int64(-1)
+		if old, ok := committed.Lookup(end.Topic, end.Partition); ok {
+			from = old.At
+		}
+		rows = append(rows, OffsetChange{end.Topic, end.Partition, from, at.Offset, at.LeaderEpoch})
+		commit.Add(kadm.Offset{Topic: end.Topic, Partition: end.Partition, At: at.Offset, LeaderEpoch: at.LeaderEpoch})
+	}
+	if target.Execute {
+		if err := adm.CommitAllOffsets(ctx, group, commit); err != nil {
+			return nil, false, WrapError(what, err)
+		}
+	}
+	return rows, len(committed) == 0 && x.State == "Dead", nil
+}

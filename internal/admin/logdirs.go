@@ -1,0 +1,125 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// LogDir is one log directory of one broker. Bytes are -1 when they are not known.
+type LogDir struct {
+	Broker int32  `json:"broker"`
+	Dir    string `json:"dir"`
+	State  string `json:"state"`
+	Total  int64  `json:"totalBytes"`
+	Usable int64  `json:"usableBytes"`
+	Size   int64  `json:"sizeBytes"`
+	// DiskSpace is there when the volume fills, or is as good as full.
+	DiskSpace *wire.DiskSpace `json:"room,omitempty"`
+	Replicas  []Replica       `json:"replicas"`
+}
+
+type Replica struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Size      int64  `json:"sizeBytes"`
+}
+
+// volumes are the log directories of all brokers, without their replicas; none when the caller may not see them.
+func volumes(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, error) {
+	views, errs := volumesOfEach(ctx, client, brokers)
+	return views, errors.Join(errs...)
+}
+
+// volumesOfEach asks all brokers at a time: one that does not answer keeps back its own directories only.
+func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, []error) {
+	found, failure := make([][]LogDir, len(brokers)), make([]error, len(brokers))
+	var requested sync.WaitGroup
+	for i, b := range brokers {
+		if b.Fenced {
+			continue
+		}
+		requested.Go(func() {
+			req := kmsg.NewPtrDescribeLogDirsRequest()
+			req.Topics = []kmsg.DescribeLogDirsRequestTopic{}
+			response, err := client.Broker(int(b.Broker)).Request(ctx, req)
+			resp, ok := response.(*kmsg.DescribeLogDirsResponse)
+			if err == nil && ok {
+				err = kerr.ErrorForCode(resp.ErrorCode)
+			}
+			switch {
+			case errors.Is(err, kerr.ClusterAuthorizationFailed):
+				return
+			case err != nil:
+				failure[i] = WrapError(fmt.Sprintf("show the log directories of broker %d", b.Broker), err)
+				return
+			}
+			for _, dir := range resp.Dirs {
+				found[i] = append(found[i], newLogDir(b.Broker, &dir))
+			}
+		})
+	}
+	requested.Wait()
+	return append([]LogDir{}, slices.Concat(found...)...), slices.DeleteFunc(failure, func(err error) bool { return err == nil })
+}
+
+// DescribeLogDirs returns the log directories of all brokers with their replicas. missing is set if some brokers are
+// unavailable, err if all are.
+func DescribeLogDirs(ctx context.Context, client *kgo.Client) (views []LogDir, missing, err error) {
+	fenced := checkNoneFenced(ctx, client)
+	var errs []error
+	views = []LogDir{}
+	for _, shard := range client.RequestSharded(ctx, kmsg.NewPtrDescribeLogDirsRequest()) {
+		err := shard.Err
+		resp, ok := shard.Resp.(*kmsg.DescribeLogDirsResponse)
+		if err == nil && ok {
+			err = kerr.ErrorForCode(resp.ErrorCode)
+		}
+		if err != nil {
+			errs = append(errs, WrapError(fmt.Sprintf("show the log directories of broker %d", shard.Meta.NodeID), err))
+			continue
+		}
+		for _, dir := range resp.Dirs {
+			views = append(views, newLogDir(shard.Meta.NodeID, &dir))
+		}
+	}
+	if len(views) == 0 && len(errs) > 0 {
+		return nil, nil, errs[0]
+	}
+	slices.SortStableFunc(views, func(a, b LogDir) int { return int(a.Broker) - int(b.Broker) })
+	return views, errors.Join(fenced, errors.Join(errs...)), nil
+}
+
+func newLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
+	view := LogDir{Broker: broker, Dir: dir.Dir, State: "online", Total: dir.TotalBytes, Usable: dir.UsableBytes, Replicas: []Replica{}}
+	switch err := kerr.ErrorForCode(dir.ErrorCode); {
+	case err == kerr.KafkaStorageError:
+		view.State = "offline"
+	case err != nil:
+		view.State = err.Error()
+	case dir.IsCordoned:
+		view.State = "cordoned"
+	}
+	dir.UnknownTags.Each(func(tag uint32, value []byte) {
+		var room wire.DiskSpace
+		if tag == wire.TagDiskSpace && json.Unmarshal(value, &room) == nil {
+			view.DiskSpace = &room
+		}
+	})
+	for _, topic := range dir.Topics {
+		for _, p := range topic.Partitions {
+			view.Size += p.Size
+			view.Replicas = append(view.Replicas, Replica{topic.Topic, p.Partition, p.Size})
+		}
+	}
+	return view
+}

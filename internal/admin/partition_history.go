@@ -1,0 +1,116 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
+)
+
+// PartitionHistory is how a partition's log came to be what it is. Numbers that are not known are -1.
+type PartitionHistory struct {
+	Topic       string          `json:"topic"`
+	Partition   int32           `json:"partition"`
+	Leader      int32           `json:"leader"`
+	LeaderEpoch int32           `json:"leaderEpoch"`
+	Replicas    []int32         `json:"replicas"`
+	ISR         []int32         `json:"isr"`
+	Epochs      []LeaderEpoch   `json:"epochs"`
+	Events      []*ledger.Event `json:"events"`
+	Gaps        []string        `json:"gaps,omitempty"`
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+}
+
+// LeaderEpoch is one leader epoch. Offsets and the first record are those of the leader's log as it is now; the rest is
+// from the ledger.
+type LeaderEpoch struct {
+	Epoch       int32      `json:"epoch"`
+	StartOffset int64      `json:"startOffset"`
+	EndOffset   int64      `json:"endOffset"`
+	FirstRecord *time.Time `json:"firstRecordTime"`
+	Leader      int32      `json:"leader"`
+	Elected     *time.Time `json:"elected"`
+	Unclean     bool       `json:"unclean"`
+	Cause       string     `json:"cause,omitempty"`
+}
+
+func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPartition) (*PartitionHistory, error) {
+	what := fmt.Sprintf("history of %s-%d", at.Topic, at.Partition)
+	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, at.Topic)
+	if err == nil {
+		err = topics[at.Topic].Err
+	}
+	if err != nil {
+		return nil, WrapError(what, err)
+	}
+	p, ok := topics[at.Topic].Partitions[at.Partition]
+	if !ok {
+		return nil, fmt.Errorf("%s: no such partition: the topic has %d, numbered from 0", what, len(topics[at.Topic].Partitions))
+	}
+	h := &PartitionHistory{Topic: at.Topic, Partition: at.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: orEmpty(p.ISR), Events: []*ledger.Event{}}
+	h.epoch(p.LeaderEpoch).Leader = p.Leader
+	var events []*ledger.Event
+	reader := NewEventReader(client)
+	events, h.Gaps = reader.NextAvailable(ctx)
+	if reader.Missing != nil {
+		h.Missing = append(h.Missing, reader.Missing)
+	}
+	if err := h.readEpochs(ctx, client, partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
+		h.Gaps = append(h.Gaps, WrapError("ask the leader for the offsets of epochs", err).Error())
+		h.Missing = append(h.Missing, offsetsMissing(at.Topic))
+	}
+	for _, e := range eventsOfLog(events, at) {
+		switch e.Kind {
+		case ledger.Election:
+			election := ledger.Decode[ledger.ElectionInfo](e)
+			if v := h.epoch(election.LeaderEpoch); v.Elected == nil {
+				v.Leader, v.Elected, v.Cause = election.ToLeader, &e.Time, e.Cause
+			}
+		case ledger.UncleanElection:
+			h.epoch(ledger.Decode[ledger.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
+			fallthrough
+		case ledger.ISRChange, ledger.Truncation, ledger.LogStart, ledger.Disk, ledger.Admin:
+			h.Events = append(h.Events, e)
+		}
+	}
+	return h, nil
+}
+
+// epoch finds or adds the row of an epoch. It is good until the next call.
+func (h *PartitionHistory) epoch(epoch int32) *LeaderEpoch {
+	i, found := slices.BinarySearchFunc(h.Epochs, epoch, func(v LeaderEpoch, epoch int32) int { return int(v.Epoch - epoch) })
+	if !found {
+		h.Epochs = slices.Insert(h.Epochs, i, LeaderEpoch{Epoch: epoch, StartOffset: -1, EndOffset: -1, Leader: -1})
+	}
+	return &h.Epochs[i]
+}
+
+// readEpochs walks the leader's epoch cache from the newest down: an epoch starts where the one before it ends (KIP-101).
+func (h *PartitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at partitionLeader) error {
+	if at.leader < 0 {
+		return kerr.LeaderNotAvailable
+	}
+	logStart, err := at.logStart(ctx, client)
+	if err != nil {
+		return err
+	}
+	epoch, end, err := at.endOfEpoch(ctx, client, h.LeaderEpoch)
+	for err == nil && epoch >= 0 && end > logStart {
+		v := h.epoch(epoch)
+		v.EndOffset = end
+		if epoch, end, err = at.endOfEpoch(ctx, client, epoch-1); err == nil {
+			if v.StartOffset = max(end, logStart); v.StartOffset < v.EndOffset {
+				v.FirstRecord = at.timeOf(ctx, client, v.StartOffset)
+			}
+		}
+	}
+	return err
+}

@@ -1,0 +1,45 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/display"
+)
+
+// DiagnoseProduceStall is what keeps records from being written to a topic, "" when nothing is found.
+func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string) string {
+	ctx, cancel := context.WithTimeout(ctx, 2*QueryTimeout)
+	defer cancel()
+	metadata, err := kadm.NewClient(client).Metadata(ctx, topic)
+	if err != nil {
+		return fmt.Sprintf("no answer from the cluster (%v)", err)
+	}
+	var leaderless []string
+	for _, p := range metadata.Topics[topic].Partitions.Sorted() {
+		if p.Leader < 0 {
+			leaderless = append(leaderless, fmt.Sprint(p.Partition))
+		}
+	}
+	if len(leaderless) > 0 {
+		return fmt.Sprintf("partition %s of %s has no leader; `stele topic describe %s` and `stele cluster log-dirs` say more", strings.Join(leaderless, ", "), topic, topic)
+	}
+	var brokers []Broker
+	for _, b := range metadata.Brokers {
+		brokers = append(brokers, Broker{Broker: b.NodeID})
+	}
+	dirs, err := volumes(ctx, client, brokers)
+	if err != nil {
+		return ""
+	}
+	for _, d := range dirs {
+		if d.DiskSpace != nil && d.DiskSpace.Level == "reserve" {
+			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes go on by themselves when there is room", d.Dir, d.Broker, display.Bytes(d.Usable))
+		}
+	}
+	return ""
+}

@@ -1,0 +1,99 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Roles of controllers that were tried one by one because none is active.
+const (
+	roleReachable = "answers"
+	roleMissing   = "missing"
+)
+
+// probeControllers calls the controllers that brokers are configured with one by one, when nobody can say how the quorum stands.
+func probeControllers(ctx context.Context, client *kgo.Client, clusterID string) []QuorumMember {
+	members := []QuorumMember{}
+	voters := configuredVoters(ctx, client)
+	members = slices.Grow(members, len(voters))[:len(voters)]
+	var calls sync.WaitGroup
+	for i, v := range voters {
+		calls.Go(func() {
+			limited, cancel := context.WithTimeout(ctx, QueryTimeout/2)
+			defer cancel()
+			role := roleReachable
+			if who, err := identifyController(limited, v.addr, clusterID); err != nil {
+				role = roleMissing
+			} else if v.id < 0 {
+				v.id = who.VoterID
+			}
+			members[i] = QuorumMember{Node: v.id, Role: role, Address: v.addr, LogEndOffset: -1, Lag: -1}
+		})
+	}
+	calls.Wait()
+	return members
+}
+
+type configuredVoter struct {
+	id   int32
+	addr string
+}
+
+// configuredVoters are the controllers that a broker is configured with, bootstrap servers with the id -1; none if that does not say.
+func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configuredVoter) {
+	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	brokers, err := requestBootstrap(limited, client, kmsg.NewPtrDescribeClusterRequest())
+	if err != nil {
+		return nil
+	}
+	for _, b := range brokers.(*kmsg.DescribeClusterResponse).Brokers {
+		req := kmsg.NewPtrDescribeConfigsRequest()
+		resource := kmsg.NewDescribeConfigsRequestResource()
+		resource.ResourceType, resource.ResourceName, resource.ConfigNames = kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{"controller.quorum.voters", "controller.quorum.bootstrap.servers"}
+		req.Resources = append(req.Resources, resource)
+		attempt, cancel := context.WithTimeout(limited, time.Second)
+		response, err := client.Broker(int(b.NodeID)).Request(attempt, req)
+		cancel()
+		resp, ok := response.(*kmsg.DescribeConfigsResponse)
+		if err != nil || !ok || len(resp.Resources) == 0 || len(resp.Resources[0].Configs) == 0 {
+			continue
+		}
+		for _, setting := range resp.Resources[0].Configs {
+			for _, one := range strings.Fields(strings.ReplaceAll(stringOrEmpty(setting.Value), ",", " ")) {
+				v := configuredVoter{-1, one}
+				if id, addr, ok := strings.Cut(one, "@"); ok {
+					n, _ := strconv.ParseInt(id, 10, 32) // the broker has checked it
+					v = configuredVoter{int32(n), addr}
+				}
+				voters = append(voters, v)
+			}
+		}
+		return voters
+	}
+	return nil
+}
+
+// DescribeQuorum returns a Cluster with only its quorum fields set. If no controller is active, missing reports that,
+// and the members are the result of probing each configured controller.
+func DescribeQuorum(ctx context.Context, client *kgo.Client) (view Cluster, missing, err error) {
+	view = Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Quorum: []QuorumMember{}}
+	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	missing = readQuorum(limited, client, &view)
+	if missing != nil {
+		cluster, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
+		if err != nil {
+			return view, nil, WrapError("describe the cluster", err)
+		}
+		view.Quorum = probeControllers(ctx, client, cluster.(*kmsg.DescribeClusterResponse).ClusterID)
+	}
+	return view, describeTimeout(missing), nil
+}

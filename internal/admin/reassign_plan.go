@@ -1,0 +1,228 @@
+package admin
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/saturate"
+)
+
+// Plan is the file of kafka-reassign-partitions.sh with two more fields, which that tool ignores: the throttle, and
+// where each partition was before.
+type Plan struct {
+	Version    int    `json:"version"`
+	Throttle   Rate   `json:"throttle,omitempty"`
+	Partitions []Move `json:"partitions"`
+}
+
+// Move takes a partition from some replicas to others. The first of a list is the preferred leader.
+type Move struct {
+	Topic     string   `json:"topic"`
+	Partition int32    `json:"partition"`
+	Before    []int32  `json:"before"`
+	Replicas  []int32  `json:"replicas"`
+	LogDirs   []string `json:"log_dirs,omitempty"`
+}
+
+func (m Move) id() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
+}
+
+func (m Move) String() string { return fmt.Sprintf("%s-%d", m.Topic, m.Partition) }
+
+func (m Move) Added() []int32 { return except(m.Replicas, m.Before...) }
+
+func (m Move) brokers() []int32 { return slices.Concat(m.Before, m.Added()) }
+
+func compareMoves(a, b Move) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+}
+
+// NewPlan keeps, in order, the moves that change something.
+func NewPlan(moves []Move, throttle Rate) Plan {
+	moves = slices.DeleteFunc(append([]Move{}, moves...), func(m Move) bool { return slices.Equal(m.Before, m.Replicas) })
+	slices.SortFunc(moves, compareMoves)
+	return Plan{Version: 1, Throttle: throttle, Partitions: moves}
+}
+
+func (p Plan) Topics() (names []string) {
+	for _, m := range p.Partitions {
+		names = append(names, m.Topic)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// Reversed is the plan that undoes p.
+func (p Plan) Reversed() Plan {
+	p.Partitions = slices.Clone(p.Partitions)
+	for i, m := range p.Partitions {
+		p.Partitions[i].Before, p.Partitions[i].Replicas = m.Replicas, m.Before
+	}
+	return p
+}
+
+// ParsePlan reads a plan of ours or of Kafka's, which has no Before.
+func ParsePlan(text []byte) (Plan, error) {
+	plan := Plan{Version: 1}
+	if err := json.Unmarshal(text, &plan); err != nil {
+		return plan, err
+	}
+	if plan.Version != 1 || plan.Partitions == nil || plan.Throttle < 0 {
+		return plan, errors.New(`write {"version":1,"partitions":[{"topic":"orders","partition":0,"replicas":[1,2,3]}]}`)
+	}
+	seen := map[kafka.TopicPartition]bool{}
+	for i, m := range plan.Partitions {
+		switch {
+		case seen[m.id()]:
+			return plan, fmt.Errorf("%s is listed twice", m)
+		case !isAssignment(m.Replicas):
+			return plan, fmt.Errorf("%s: replicas must be one or more different broker ids", m)
+		case len(m.Before) > 0 && !isAssignment(m.Before):
+			return plan, fmt.Errorf("%s: before must be different broker ids, or the move cannot be undone", m)
+		case slices.ContainsFunc(m.LogDirs, func(dir string) bool { return dir != "any" }):
+			return plan, fmt.Errorf(`%s: log_dirs other than "any" need kafka-reassign-partitions.sh`, m)
+		}
+		seen[m.id()], plan.Partitions[i].LogDirs = true, nil
+	}
+	return plan, nil
+}
+
+// isAssignment says whether ids are one or more different broker ids.
+func isAssignment(ids []int32) bool {
+	distinct := slices.Compact(slices.Sorted(slices.Values(ids)))
+	return len(ids) > 0 && len(distinct) == len(ids) && distinct[0] >= 0
+}
+
+// PlanStatus is a plan held against the cluster: what is left to do, what that costs, and what comes of it.
+type PlanStatus struct {
+	Partitions []MoveStatus    `json:"partitions"`
+	Brokers    []*BrokerEffect `json:"brokers"`
+	Done       int             `json:"partitionsDone"`
+	ToCopy     int64           `json:"bytesToCopy"`
+	Throttle   Rate            `json:"throttle,omitempty"`
+	// Seconds is what the busiest broker needs at the throttle, or at assumedRate without one.
+	Seconds  int64    `json:"estimatedSeconds"`
+	Warnings []string `json:"warnings"`
+}
+
+type MoveStatus struct {
+	Move
+	State  MoveState `json:"state"`
+	Size   int64     `json:"sizeBytes"` // -1: unknown
+	ToCopy int64     `json:"bytesToCopy"`
+}
+
+// BrokerEffect is what a broker has of the plan's topics before and after it, and the bytes that it has yet to move.
+type BrokerEffect struct {
+	Broker   int32       `json:"broker"`
+	Before   BrokerShare `json:"before"`
+	After    BrokerShare `json:"after"`
+	Receives int64       `json:"receivesBytes"`
+	Sends    int64       `json:"sendsBytes"`
+}
+
+type BrokerShare struct {
+	Replicas int   `json:"replicas"`
+	Leaders  int   `json:"preferredLeaders"`
+	Bytes    int64 `json:"bytes"`
+}
+
+func (s *BrokerShare) add(leads bool, size int64) {
+	s.Replicas++
+	s.Bytes += max(0, size)
+	if leads {
+		s.Leaders++
+	}
+}
+
+// assumedRate is for the estimate of a plan without a throttle: about what a gigabit link carries.
+const assumedRate Rate = 100e6
+
+// brokerEffects makes an entry for each broker that is asked for.
+type brokerEffects map[int32]*BrokerEffect
+
+func (b brokerEffects) of(id int32) *BrokerEffect {
+	if b[id] == nil {
+		b[id] = &BrokerEffect{Broker: id}
+	}
+	return b[id]
+}
+
+// shares counts all partitions of the layout, with those of the plan where it has them.
+func (l *Layout) shares(plan Plan) brokerEffects {
+	all := map[kafka.TopicPartition]Move{}
+	for tp, p := range l.partitions {
+		all[tp] = Move{Topic: tp.Topic, Partition: tp.Partition, Before: p.replicas, Replicas: p.replicas}
+	}
+	for _, m := range plan.Partitions {
+		all[m.id()] = m
+	}
+	effects := brokerEffects{}
+	for _, m := range all {
+		for i, id := range m.Before {
+			effects.of(id).Before.add(i == 0, l.Size(m))
+		}
+		for i, id := range m.Replicas {
+			effects.of(id).After.add(i == 0, l.Size(m))
+		}
+	}
+	return effects
+}
+
+func (l *Layout) Status(plan Plan) PlanStatus {
+	v := PlanStatus{Partitions: []MoveStatus{}, Brokers: []*BrokerEffect{}, Warnings: []string{}, Throttle: plan.Throttle}
+	effects, gains := l.shares(plan), map[int32]bool{}
+	for _, m := range plan.Partitions {
+		move := MoveStatus{Move: m, State: l.state(m), Size: l.Size(m)}
+		switch {
+		case move.State == moveDone || move.State == moveDeleted:
+			v.Done++
+		case move.Size < 0:
+			v.Warnings = append(v.Warnings, fmt.Sprintf("%s has no leader that answers: its size is not counted, and nothing is copied without one", m))
+		default:
+			for _, id := range m.Added() {
+				gains[id] = true
+				effects.of(id).Receives += l.bytesToCopy(m, id)
+				move.ToCopy += l.bytesToCopy(m, id)
+			}
+			effects.of(l.partitions[m.id()].leader).Sends += move.ToCopy
+		}
+		v.Partitions, v.ToCopy = append(v.Partitions, move), v.ToCopy+move.ToCopy
+	}
+	for _, id := range l.paused {
+		v.Warnings = append(v.Warnings, "copying to broker "+id+" is paused: `stele partition reassign execute` goes on")
+	}
+	rate := int64(cmp.Or(plan.Throttle, assumedRate))
+	for _, id := range slices.Sorted(maps.Keys(effects)) {
+		b := effects[id]
+		v.Brokers, v.Seconds = append(v.Brokers, b), max(v.Seconds, (max(b.Receives, b.Sends)+rate-1)/rate)
+		switch broker, running := l.brokers[id]; {
+		case gains[id] && !running:
+			v.Warnings = append(v.Warnings, fmt.Sprintf("broker %d is not running: moves to it do not finish until it is", id))
+		case gains[id] && broker.free >= 0 && b.Receives > broker.free:
+			v.Warnings = append(v.Warnings, fmt.Sprintf("broker %d is to receive %s and has %s free", id, display.Bytes(b.Receives), display.Bytes(broker.free)))
+		}
+	}
+	return v
+}
+
+// summary is the progress in a line.
+func (v PlanStatus) summary() string {
+	return fmt.Sprintf("%d of %s done, %s to copy", v.Done, display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy))
+}
+
+func (v PlanStatus) Estimate() string {
+	took := saturate.Seconds(float64(v.Seconds)).Truncate(time.Second)
+	if v.Throttle == 0 {
+		return fmt.Sprintf("no throttle: about %v if a broker copies %v", took, assumedRate)
+	}
+	return fmt.Sprintf("about %v at %v for each broker, longer while producers write", took, v.Throttle)
+}

@@ -1,0 +1,198 @@
+package admin
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// AwaitPartitions waits, for a few seconds at most, until the broker that is asked knows
+// as many partitions of each topic as wanted, and leads them: the controller answers
+// before brokers have read what it wrote, and whoever makes a topic uses it next.
+func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]int) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	for len(wanted) > 0 {
+		ends, err := ListOffsets(ctx, adm.ListEndOffsets, slices.Collect(maps.Keys(wanted))...)
+		if err == nil && ends.Error() == nil {
+			for topic, partitions := range ends {
+				if len(partitions) >= wanted[topic] {
+					delete(wanted, topic)
+				}
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+type Partition struct {
+	Partition      int32   `json:"partition"`
+	Leader         int32   `json:"leader"`
+	LeaderEpoch    int32   `json:"leaderEpoch"`
+	Replicas       []int32 `json:"replicas"`
+	ISR            []int32 `json:"isr"`
+	Offline        []int32 `json:"offlineReplicas"`
+	LogStartOffset int64   `json:"logStartOffset"`
+	HighWatermark  int64   `json:"highWatermark"`
+	Error          string  `json:"error,omitempty"`
+}
+
+type Config struct {
+	Name   string `json:"name"`
+	Value  string `json:"value"`
+	Source string `json:"source"`
+}
+
+type Topic struct {
+	Topic      string      `json:"topic"`
+	TopicID    string      `json:"topicId"`
+	Internal   bool        `json:"internal"`
+	Durability string      `json:"durability"`
+	Partitions []Partition `json:"partitions"`
+	Configs    []Config    `json:"configs"`
+	// Missing lists why the result is incomplete.
+	Missing []error `json:"-"`
+}
+
+func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, error) {
+	what := "describe topic " + topic
+	details, err := adm.ListTopicsWithInternal(ctx, topic)
+	if err != nil {
+		return Topic{}, WrapError(what, err)
+	}
+	detail := details[topic]
+	if detail.Err != nil {
+		return Topic{}, WrapError(what, detail.Err)
+	}
+	configs, err := adm.DescribeTopicConfigs(ctx, topic)
+	if err != nil {
+		return Topic{}, WrapError(what, err)
+	}
+	starts, ends, err := offsetsOf(ctx, adm, topic)
+	if err != nil {
+		return Topic{}, WrapError(what, err)
+	}
+	view := Topic{Topic: topic, TopicID: TopicIDText(detail.ID), Internal: detail.IsInternal, Configs: []Config{}}
+	effective := map[string]string{}
+	for _, resource := range configs {
+		if resource.Err != nil {
+			return Topic{}, WrapError(what, resource.Err, resource.ErrMessage)
+		}
+		for _, entry := range resource.Configs {
+			effective[entry.Key] = entry.MaybeValue()
+			if entry.Source == kmsg.ConfigSourceDynamicTopicConfig {
+				view.Configs = append(view.Configs, Config{entry.Key, entry.MaybeValue(), entry.Source.String()})
+			}
+		}
+	}
+	for _, p := range detail.Partitions.Sorted() {
+		partition := Partition{
+			Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
+			Replicas: orEmpty(p.Replicas), ISR: orEmpty(p.ISR), Offline: orEmpty(p.OfflineReplicas), LogStartOffset: -1, HighWatermark: -1,
+		}
+		_, responded := ends.Lookup(topic, p.Partition)
+		switch minISR, _ := strconv.Atoi(effective["min.insync.replicas"]); {
+		case p.Err != nil:
+			partition.Error = p.Err.Error()
+		case p.Leader >= 0 && !responded:
+			partition.Error = fmt.Sprintf("its leader, broker %d, does not answer", p.Leader)
+		case len(p.ISR) < min(minISR, len(p.Replicas)):
+			partition.Error = "too few in sync: writes with acks=all are rejected"
+		}
+		if start, ok := starts.Lookup(topic, p.Partition); ok && start.Err == nil {
+			partition.LogStartOffset = start.Offset
+		}
+		if end, ok := ends.Lookup(topic, p.Partition); ok && end.Err == nil {
+			partition.HighWatermark = end.Offset
+		}
+		if partition.LogStartOffset < 0 || partition.HighWatermark < 0 {
+			view.Missing = append(view.Missing, offsetsMissing(topic))
+		}
+		view.Partitions = append(view.Partitions, partition)
+	}
+	view.Durability = durability(detail.Partitions.NumReplicas(), effective["min.insync.replicas"], effective["flush.messages"])
+	return view, nil
+}
+
+// offsetsOf are the log starts and high watermarks of a topic. Those of partitions whose leader does not answer, or that
+// have none, are left out.
+func offsetsOf(ctx context.Context, adm *kadm.Client, topic string) (starts, ends kadm.ListedOffsets, err error) {
+	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	var both sync.WaitGroup
+	var ofStarts, ofEnds error
+	both.Go(func() { starts, ofStarts = ListOffsets(limited, adm.ListStartOffsets, topic) })
+	both.Go(func() { ends, ofEnds = ListOffsets(limited, adm.ListEndOffsets, topic) })
+	both.Wait()
+	for _, err := range []error{ofStarts, ofEnds} {
+		var authorization *kadm.AuthError
+		if errors.As(err, &authorization) || ctx.Err() != nil {
+			return nil, nil, err
+		}
+	}
+	return starts, ends, nil
+}
+
+// durability says what an acknowledged record (acks=all) means on a topic, in
+// words that need no knowledge of the settings behind it.
+func durability(replicas int, minISR, flushMessages string) string {
+	place := "in the page cache"
+	if flushMessages == "1" {
+		place = "on disk (fsync)"
+	}
+	if replicas <= 1 {
+		if flushMessages == "1" {
+			return "acknowledged = " + place + " of the one replica: survives kill -9 and power loss, not the loss of its disk"
+		}
+		return "acknowledged = " + place + " of the one replica: survives kill -9, not power loss (flush.messages=1 would) and not the loss of its disk"
+	}
+	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR, replicas)
+}
+
+// AwaitDeletion waits, for a few seconds at most, until the broker that is asked knows the
+// topics no more, so that one made again by the same name is not taken for the old one.
+func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	for len(topics) > 0 {
+		known, err := adm.ListTopics(ctx)
+		if err == nil && !slices.ContainsFunc(topics, known.Has) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+func AlterTopicConfigs(ctx context.Context, adm *kadm.Client, topic string, changes []kadm.AlterConfig) error {
+	results, err := adm.AlterTopicConfigs(ctx, changes, topic)
+	if err != nil {
+		return WrapError("alter topic "+topic, err)
+	}
+	for _, result := range results {
+		if result.Err != nil {
+			return WrapError("alter topic "+topic, result.Err, result.ErrMessage)
+		}
+	}
+	awaitConfigs(ctx, adm, ConfigTarget{Topic: topic}, changes)
+	return nil
+}
+
+// TopicIDText is a topic id as Kafka's tools and partition.metadata write it.
+func TopicIDText(id kadm.TopicID) string { return base64.RawURLEncoding.EncodeToString(id[:]) }

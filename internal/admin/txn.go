@@ -1,0 +1,242 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/display"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// Transactions is both clients that commands about transactions need.
+type Transactions struct {
+	adm    *kadm.Client
+	client *kgo.Client
+}
+
+// NewTransactions returns a Transactions that uses client.
+func NewTransactions(client *kgo.Client) Transactions {
+	return Transactions{kadm.NewClient(client), client}
+}
+
+// ListedTransaction is one transactional id in a list.
+type ListedTransaction struct {
+	ID          string `json:"transactionalId"`
+	State       string `json:"state"`
+	ProducerID  int64  `json:"producerId"`
+	Coordinator int32  `json:"coordinator"`
+}
+
+// List returns the transactional ids of all coordinators. missing is why some may be absent.
+func (a Transactions) List(ctx context.Context, req *kmsg.ListTransactionsRequest) (rows []ListedTransaction, missing, err error) {
+	shards, missing, err := requestCoordinators(ctx, a.client, "list transactions", kafka.TransactionTopic, req,
+		func(resp kmsg.Response) int16 { return resp.(*kmsg.ListTransactionsResponse).ErrorCode })
+	rows = []ListedTransaction{}
+	for _, shard := range shards {
+		for _, s := range shard.Resp.(*kmsg.ListTransactionsResponse).TransactionStates {
+			rows = append(rows, ListedTransaction{s.TransactionalID, s.TransactionState, s.ProducerID, shard.Meta.NodeID})
+		}
+	}
+	slices.SortFunc(rows, func(a, b ListedTransaction) int { return strings.Compare(a.ID, b.ID) })
+	return rows, missing, err
+}
+
+// Transaction is one transactional id. -1 and "" stand for what is not known.
+type Transaction struct {
+	ID            string             `json:"transactionalId"`
+	State         string             `json:"state"`
+	ProducerID    int64              `json:"producerId"`
+	ProducerEpoch int16              `json:"producerEpoch"`
+	TimeoutMs     int32              `json:"timeoutMs"`
+	Start         int64              `json:"startTimestamp"` // ms
+	AgeMs         int64              `json:"ageMs"`          // of an open transaction
+	Coordinator   int32              `json:"coordinator"`
+	ClientID      string             `json:"clientId"`
+	ClientHost    string             `json:"clientHost"`
+	Partitions    map[string][]int32 `json:"partitions"`
+}
+
+func (v *Transaction) open() bool {
+	return v.State == "Ongoing" || v.State == "PrepareCommit" || v.State == "PrepareAbort"
+}
+
+func (v *Transaction) holds(tp kafka.TopicPartition) bool {
+	return v.open() && slices.Contains(v.Partitions[tp.Topic], tp.Partition)
+}
+
+func (a Transactions) Describe(ctx context.Context, id string) (Transaction, error) {
+	what := "describe transaction " + id
+	req := kmsg.NewPtrDescribeTransactionsRequest()
+	req.TransactionalIDs = []string{id}
+	for _, shard := range a.client.RequestSharded(ctx, req) {
+		if shard.Err != nil {
+			return Transaction{}, WrapError(what, shard.Err)
+		}
+		for _, s := range shard.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+			if s.TransactionalID != id {
+				continue
+			}
+			if err := kerr.ErrorForCode(s.ErrorCode); err != nil {
+				return Transaction{}, WrapError(what, err)
+			}
+			v := Transaction{ID: id, State: s.State, ProducerID: s.ProducerID, ProducerEpoch: s.ProducerEpoch, TimeoutMs: s.TimeoutMillis, Start: s.StartTimestamp, AgeMs: -1,
+				Coordinator: shard.Meta.NodeID, Partitions: map[string][]int32{}}
+			v.ClientID, v.ClientHost = wire.TransactionClient(&s)
+			for _, t := range s.Topics {
+				v.Partitions[t.Topic] = t.Partitions
+			}
+			if v.open() && v.Start >= 0 {
+				v.AgeMs = max(time.Now().UnixMilli()-v.Start, 0)
+			}
+			return v, nil
+		}
+	}
+	return Transaction{}, WrapError(what, kerr.TransactionalIDNotFound)
+}
+
+// OpenTransaction is an open transaction in one partition, and who is behind it.
+type OpenTransaction struct {
+	Topic            string `json:"topic"`
+	Partition        int32  `json:"partition"`
+	StartOffset      int64  `json:"startOffset"` // of the transaction; the partition's last stable offset, if it is the first
+	ProducerID       int64  `json:"producerId"`
+	ProducerEpoch    int16  `json:"producerEpoch"`
+	CoordinatorEpoch int32  `json:"coordinatorEpoch"`
+	AgeMs            int64  `json:"ageMs"` // since it began, or, if nobody knows when, since it wrote last
+	ID               string `json:"transactionalId"`
+	State            string `json:"state"`
+	ClientID         string `json:"clientId"`
+	ClientHost       string `json:"clientHost"`
+	// Hanging: its coordinator will never end it, since it does not know of it (any more).
+	Hanging bool `json:"hanging"`
+}
+
+// DefaultMaxTransactionTimeout is how long a transaction may be open, unless the brokers' transaction.max.timeout.ms is set.
+const DefaultMaxTransactionTimeout = 15 * time.Minute
+
+// ListOpen are the open transactions of topics, all of them if none is named, with what their coordinators know.
+func (a Transactions) ListOpen(ctx context.Context, topics []string, atLeast time.Duration) ([]OpenTransaction, error) {
+	const what = "find hanging transactions"
+	details, err := a.adm.ListTopicsWithInternal(ctx, topics...)
+	if err != nil {
+		return nil, WrapError(what, err)
+	}
+	var requested kadm.TopicsSet
+	for _, topic := range details.Sorted() {
+		if topic.Err != nil {
+			return nil, WrapError(what+" in "+topic.Topic, topic.Err)
+		}
+		requested.Add(topic.Topic, topic.Partitions.Numbers()...)
+	}
+	rows := []OpenTransaction{}
+	if len(requested) == 0 {
+		return rows, nil
+	}
+	described, err := a.adm.DescribeProducers(ctx, requested)
+	if err != nil {
+		return nil, WrapError(what, err)
+	}
+	for _, p := range described.SortedPartitions() {
+		if p.Err != nil {
+			return nil, WrapError(fmt.Sprintf("%s in %s-%d", what, p.Topic, p.Partition), p.Err, p.ErrMessage)
+		}
+		for _, d := range p.ActiveProducers.Sorted() {
+			if d.CurrentTxnStartOffset >= 0 {
+				rows = append(rows, OpenTransaction{Topic: p.Topic, Partition: p.Partition, StartOffset: d.CurrentTxnStartOffset, ProducerID: d.ProducerID, ProducerEpoch: d.ProducerEpoch,
+					CoordinatorEpoch: d.CoordinatorEpoch, AgeMs: max(time.Now().UnixMilli()-d.LastTimestamp, 0)})
+			}
+		}
+	}
+	return rows, a.owners(ctx, rows, atLeast)
+}
+
+var errOwnerUnknown = errors.New("cannot tell whether the transaction hangs")
+
+// owners fills in the transactional id and client of open transactions. It returns errOwnerUnknown if a producer may
+// belong to a coordinator that is down.
+func (a Transactions) owners(ctx context.Context, rows []OpenTransaction, atLeast time.Duration) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	req := kmsg.NewPtrListTransactionsRequest()
+	for _, r := range rows {
+		if !slices.Contains(req.ProducerIDFilters, r.ProducerID) {
+			req.ProducerIDFilters = append(req.ProducerIDFilters, r.ProducerID)
+		}
+	}
+	listed, missing, err := a.List(ctx, req)
+	if err != nil {
+		return err
+	}
+	views := map[int64]Transaction{}
+	for _, one := range listed {
+		view, err := a.Describe(ctx, one.ID)
+		if errors.Is(err, kerr.TransactionalIDNotFound) {
+			continue // it was forgotten just now
+		}
+		if err != nil {
+			return err
+		}
+		views[one.ProducerID] = view
+	}
+	for i := range rows {
+		r := &rows[i]
+		view, known := views[r.ProducerID]
+		if known {
+			r.ID, r.State, r.ClientID, r.ClientHost = view.ID, view.State, view.ClientID, view.ClientHost
+			if view.holds(kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}) {
+				if view.AgeMs >= 0 {
+					r.AgeMs = view.AgeMs
+				}
+				continue
+			}
+		}
+		if !known && missing != nil {
+			return fmt.Errorf("%w for producer %d: %w", errOwnerUnknown, r.ProducerID, missing)
+		}
+		r.Hanging = r.AgeMs >= atLeast.Milliseconds()
+	}
+	return nil
+}
+
+func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, producer int64, force bool) error {
+	what := fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
+	rows, err := a.ListOpen(ctx, []string{tp.Topic}, 0)
+	if err != nil && !(force && errors.Is(err, errOwnerUnknown)) {
+		return err
+	}
+	at := slices.IndexFunc(rows, func(r OpenTransaction) bool { return r.Partition == tp.Partition && r.ProducerID == producer })
+	if at < 0 {
+		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` shows those that are", what)
+	}
+	row := rows[at]
+	switch {
+	case force:
+	case !row.Hanging:
+		return fmt.Errorf("%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force", what, row.ID, row.State, display.Text(row.ClientID), display.Text(row.ClientHost))
+	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // its coordinator may be on its way to another node, and list nothing
+		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force", what, display.Millis(row.AgeMs), display.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
+	}
+	marker := kadm.TxnMarkers{ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0)}
+	marker.Topics.Add(tp.Topic, tp.Partition)
+	written, err := a.adm.WriteTxnMarkers(ctx, marker)
+	if err != nil {
+		return WrapError(what, err)
+	}
+	for _, p := range written.SortedPartitions() {
+		if p.Err != nil {
+			return WrapError(what, p.Err)
+		}
+	}
+	return nil
+}
