@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/network"
-	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 func lines(n int) string {
@@ -317,15 +317,15 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 // cannot be reached, are told apart: the second names the setting to change.
 func TestUnreachableAddresses(t *testing.T) {
 	t.Parallel()
-	closed := fmt.Sprint("127.0.0.1:", freePort(t))
+	closed := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
 	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker answers at "+closed, "connection refused", "stele serve", "--bootstrap-server")
 
 	n, err := startFor(t.Context(), t.TempDir(), "advertised.listeners=PLAINTEXT://"+closed)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	for _, args := range [][]string{{"topic", "create", "x"}, {"group", "list"}} {
 		check(t, runAt(addr, "", args...), 1, args, "the broker at "+addr, "connect to "+closed, "advertised.listeners")
 	}
@@ -360,7 +360,7 @@ func TestHTTP(t *testing.T) {
 		}
 	}
 	known := map[string]bool{}
-	for _, m := range slices.Concat(network.Metrics(), server.SessionMetrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics()) {
+	for _, m := range node.Metrics() {
 		known[m.Name] = true
 	}
 	_, partitions := get("/metrics/partitions?topic=t-http")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // A consumer that stops at the end also does so where the last records below it are of an aborted transaction whose marker
@@ -19,8 +20,8 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	if r := runAt(addr, "", "topic", "create", "ends"); r.status != 0 {
 		t.Fatal(r.err)
 	}
@@ -43,7 +44,7 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 		tx := "tx"
 		req.Acks, req.TimeoutMillis, req.TransactionID = -1, 10000, &tx
 		req.Topics = []kmsg.ProduceRequestTopic{{Topic: "ends", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}}}
-		resp, err := conn.Request(t.Context(), atMost{req, 11})
+		resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
 		if err != nil || resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode != 0 {
 			t.Fatal(err, resp)
 		}

@@ -13,22 +13,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/test/testutil"
 )
-
-// properties reads meta.properties of a directory.
-func properties(t *testing.T, dir string) metadata.MetaProperties {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(dir, "meta.properties"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	props, err := metadata.ParseMetaProperties(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return props
-}
 
 // edit replaces what matches in meta.properties of a directory.
 func edit(t *testing.T, dir, pattern, with string) {
@@ -51,7 +37,7 @@ func format(t *testing.T, dir string, set ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.stop()
+	n.Stop()
 }
 
 // snapshotDir is what is on a disk: names, sizes and contents.
@@ -102,12 +88,12 @@ func TestM003_directory_ids(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := properties(t, dir)
+	first := testutil.MetaProperties(t, dir)
 	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 || first.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v", first)
 	}
 	format(t, dir)
-	if again := properties(t, dir); again.ClusterID != first.ClusterID || again.DirectoryID != first.DirectoryID {
+	if again := testutil.MetaProperties(t, dir); again.ClusterID != first.ClusterID || again.DirectoryID != first.DirectoryID {
 		t.Errorf("a restart made %+v of %+v", again, first)
 	}
 	edit(t, dir, `^directory\.id=.*$`, "directory.id=AAAAAAAAAAAAAAAAAAAAAw")
@@ -138,10 +124,10 @@ func TestM003_directory_id_of_a_voter(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := properties(t, dir)
+	first := testutil.MetaProperties(t, dir)
 	edit(t, dir, `^directory\.id=.*\n?`, "")
 	format(t, dir)
-	if again := properties(t, dir); again.DirectoryID != first.DirectoryID {
+	if again := testutil.MetaProperties(t, dir); again.DirectoryID != first.DirectoryID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
@@ -152,10 +138,10 @@ func TestM003_new_directory_id(t *testing.T) {
 	dir, second := t.TempDir(), t.TempDir()
 	dirs := "log.dirs=" + dir + "," + second
 	format(t, dir, dirs)
-	first := properties(t, second)
+	first := testutil.MetaProperties(t, second)
 	edit(t, second, `^directory\.id=.*\n?`, "")
 	format(t, dir, dirs)
-	if again := properties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
+	if again := testutil.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
@@ -168,7 +154,7 @@ func TestM004_other_cluster_or_node(t *testing.T) {
 	a, b := filepath.Join(parent, "a"), filepath.Join(parent, "b")
 	dirs := []string{"log.dirs=" + a + "," + b}
 	format(t, a, dirs...)
-	cluster := properties(t, a).ClusterID
+	cluster := testutil.MetaProperties(t, a).ClusterID
 	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
 	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
 	edit(t, b, `^cluster\.id=.*$`, "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ")
@@ -217,7 +203,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer n.stop()
+		defer n.Stop()
 		args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
 		var out, errs bytes.Buffer
 		status := Execute(args, strings.NewReader(""), &out, &errs)
@@ -249,7 +235,7 @@ func TestEmptyMetadataDirectoryBesidePartitionsIsRejected(t *testing.T) {
 	}
 	n, err := startFor(t.Context(), dir, dirs)
 	if err == nil {
-		n.stop()
+		n.Stop()
 	}
 	if err == nil || !strings.Contains(err.Error(), "holds partitions") {
 		t.Errorf("start: %v", err)

@@ -10,38 +10,27 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/broker"
 	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/testutil"
 )
-
-func mustHold(t *testing.T, text string, words ...string) {
-	t.Helper()
-	for _, word := range words {
-		if !strings.Contains(text, word) {
-			t.Errorf("%q is missing in\n%s", word, text)
-		}
-	}
-}
 
 // What is done to a topic and a group is there in order, each filter takes its part, and what was refused is no event.
 func TestEvents(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
-	addr := n.server.Addr("PLAINTEXT").String()
+	addr := n.Addr("PLAINTEXT").String()
 	stele := func(command string) string { return runAt(addr, lines(10), strings.Fields(command)...).out }
 	for _, command := range []string{"topic create orders", "produce orders", "config set --topic orders retention.ms=3600000",
 		"config set --topic orders retention.ms=never", "consume orders -g billing -e"} {
 		stele(command)
 	}
 	secret := []kadm.AlterConfig{{Name: "listener.name.plaintext.ssl.key.password", Value: new("hunter2")}}
-	if altered, err := kadm.NewClient(clientOf(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
+	if altered, err := kadm.NewClient(testutil.Client(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil || altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
 		t.Fatal(altered, err)
 	}
 	for filter, want := range map[string][]ledger.Kind{
@@ -67,11 +56,11 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	mustHold(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "client reason: the consumer is closed")
+	testutil.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)", "client reason: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}
-	mustHold(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
+	testutil.Contains(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
 	fails(t, 2, []string{"events", "--kind", "gossip"}, "use election")
 	fails(t, 2, []string{"partition", "history", "orders", "x"}, "such as orders 3")
 	fails(t, 1, []string{"partition", "history", "t-nowhere", "0"}, "no such topic")
@@ -80,19 +69,19 @@ func TestEvents(t *testing.T) {
 // --follow shows what happens after it began, and nothing twice.
 func TestEventsFollow(t *testing.T) {
 	t.Parallel()
-	addr := startWithGroups(t, "group.initial.rebalance.delay.ms=0").server.Addr("PLAINTEXT").String()
+	addr := startWithGroups(t, "group.initial.rebalance.delay.ms=0").Addr("PLAINTEXT").String()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	out, status := new(lockedBuffer), make(chan int, 1)
+	out, status := new(testutil.LockedBuffer), make(chan int, 1)
 	go func() { status <- execute(ctx, []string{"events", "-f", "-b", addr}, strings.NewReader(""), out, out) }()
 	runAt(addr, "", "topic", "create", "orders")
-	until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "orders: topic created") })
+	testutil.Until(t, "the topic's event", func() bool { return strings.Contains(out.String(), "orders: topic created") })
 	member, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup("next"), kgo.ConsumeTopics("orders"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer member.Close()
-	until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
+	testutil.Until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
 	if cancel(); <-status != 0 || strings.Count(out.String(), "orders: topic created") != 1 {
 		t.Error(out.String())
 	}
@@ -109,20 +98,20 @@ func TestEventsOutliveARestart(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer n.stop()
-			do(func(args ...string) string { return runAt(n.server.Addr("PLAINTEXT").String(), "", args...).out })
+			defer n.Stop()
+			do(func(args ...string) string { return runAt(n.Addr("PLAINTEXT").String(), "", args...).out })
 		}
 		life(func(stele func(...string) string) {
 			stele("topic", "create", "first")
 			if strings.Contains(stele("topic", "list", "--internal"), ledger.Topic) {
 				t.Error("the topic is there before anybody asked")
 			}
-			mustHold(t, stele("events"), "first: topic created")
-			until(t, "the topic", func() bool { return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first") })
+			testutil.Contains(t, stele("events"), "first: topic created")
+			testutil.Until(t, "the topic", func() bool { return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first") })
 			stele("topic", "create", "last")
 		})
 		life(func(stele func(...string) string) {
-			until(t, "a leader", func() bool {
+			testutil.Until(t, "a leader", func() bool {
 				return strings.Contains(stele("events"), "first-0: leader change; cause: the partition had no leader")
 			})
 			all := stele("events", "--internal")
@@ -134,46 +123,13 @@ func TestEventsOutliveARestart(t *testing.T) {
 	}
 }
 
-// The last of three nodes has no controller, and still tells what it saw.
-func TestEventsWithoutAQuorum(t *testing.T) {
-	t.Parallel()
-	tr := newTrio(t)
-	tr.startWith([]string{"controlled.shutdown.enable=false"}, 1, 2, 3)
-	addr := tr.nodes[1].server.Addr("PLAINTEXT").String()
-	tr.stop(3)
-	until(t, "broker 3 to be fenced", func() bool {
-		return slices.ContainsFunc(tr.nodes[1].ledger.Read(time.Now(), ledger.ID{}, 100).Events, func(e *ledger.Event) bool { return strings.Contains(e.Cause, "fenced") })
-	})
-	tr.stop(2)
-	r := runAt(addr, "", "events")
-	mustHold(t, r.out+r.err, "broker fenced", "broker=3", "note: read the events of broker 2")
-}
-
-// The rings take the right to read the topic, and a request that makes no sense gets the protocol's error.
-func TestEventsAreRefused(t *testing.T) {
-	t.Parallel()
-	rights := &denyOne{}
-	broker, _ := authorizedNode(t, rights)
-	rejected := func(field string, want *kerr.Error) {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		req.UnknownTags.Set(wire.TagLedger, []byte(field))
-		resp, err := req.RequestWith(t.Context(), broker)
-		if err != nil || resp.ErrorCode != want.Code || wire.LedgerField(&resp.UnknownTags) != nil {
-			t.Errorf("%q: %+v, %v", field, resp, err)
-		}
-	}
-	rejected("[", kerr.InvalidRequest)
-	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: ledger.Topic}})
-	rejected("{}", kerr.TopicAuthorizationFailed)
-}
-
 // Records that a client has put into the topic hide no event, break no output and do not steer the terminal.
 func TestEventsFromAPoisonedTopic(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
-	addr := n.server.Addr("PLAINTEXT").String()
+	addr := n.Addr("PLAINTEXT").String()
 	runAt(addr, "", "events")
-	until(t, "the topic", func() bool { return runAt(addr, "", "consume", ledger.Topic, "-e").out != "" })
+	testutil.Until(t, "the topic", func() bool { return runAt(addr, "", "consume", ledger.Topic, "-e").out != "" })
 	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(broker.AdminClientID), kgo.DefaultProduceTopic(ledger.Topic))
 	if err != nil {
 		t.Fatal(err)
@@ -181,7 +137,7 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	defer forger.Close()
 	forged := []*kgo.Record{kgo.StringRecord("null"), kgo.StringRecord("["), kgo.StringRecord(`{"sequence":1,"kind":"\u001b[2J"}`),
 		kgo.StringRecord(`{"sequence":2,"time":"2030-01-01T00:00:00+24:00"}`)}
-	last := n.ledger.Read(time.Now(), ledger.ID{}, 1).Last
+	last := n.Ledger().Read(time.Now(), ledger.ID{}, 1).Last
 	for sequence := range 500 {
 		forged = append(forged, kgo.StringRecord(fmt.Sprintf(`{"incarnation":%q,"sequence":%d}`, last.Incarnation, sequence)))
 	}
@@ -197,7 +153,7 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	follower.NextAvailable(t.Context())
 	runAt(addr, "", "topic", "create", "orders")
 	for _, reader := range []*admin.EventReader{follower, admin.NewEventReader(forger)} {
-		until(t, "the true event", func() bool {
+		testutil.Until(t, "the true event", func() bool {
 			events, _ := reader.NextAvailable(t.Context())
 			return slices.ContainsFunc(events, func(e *ledger.Event) bool { return e.Topic == "orders" && e.Kind == ledger.Admin })
 		})
@@ -215,4 +171,27 @@ func TestNamesDoNotSteerTheTerminal(t *testing.T) {
 	if err := e.show(nil, rows); err != nil || out.String() != "a [2J b c\na [2J b c\n" {
 		t.Errorf("%q, %v", out.String(), err)
 	}
+}
+
+// startWithGroups starts a node whose coordinator is there.
+func startWithGroups(t *testing.T, set ...string) *node.Node {
+	t.Helper()
+	n, err := startFor(t.Context(), t.TempDir(), append([]string{"offsets.topic.num.partitions=1"}, set...)...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(n.Stop)
+	addr := n.Addr("PLAINTEXT").String()
+	if r := runAt(addr, "", "topic", "create", "t"); r.status != 0 {
+		t.Fatal(r.err)
+	}
+	c, err := kgo.NewClient(kgo.SeedBrokers(addr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := kadm.NewClient(c).CommitOffsets(t.Context(), "first", kadm.OffsetsFromRecords(kgo.Record{Topic: "t"})); err != nil {
+		t.Fatal(err)
+	}
+	return n
 }

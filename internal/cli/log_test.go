@@ -26,7 +26,7 @@ func TestLogDumpAndVerify(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	addr := n.server.Addr("PLAINTEXT").String()
+	addr := n.Addr("PLAINTEXT").String()
 	for _, r := range []result{
 		runAt(addr, "k:v\n", "produce", "t", "-k", ":", "-H", "h=1"),
 		runAt(addr, lines(2000), "produce", "t", "-k", "0", "--null", "1"),
@@ -37,7 +37,7 @@ func TestLogDumpAndVerify(t *testing.T) {
 			t.Error(r.err)
 		}
 	}
-	n.stop()
+	n.Stop()
 	local := func(args ...string) result { return runAt("127.0.0.1:1", "", args...) }
 
 	if r := local("log", "verify", dir); r.status != 0 || !strings.Contains(r.out, "every invariant holds") {
@@ -110,10 +110,10 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := runAt(n.server.Addr("PLAINTEXT").String(), lines(20), "produce", "t"); r.status != 0 {
+	if r := runAt(n.Addr("PLAINTEXT").String(), lines(20), "produce", "t"); r.status != 0 {
 		t.Fatal(r.err)
 	}
-	n.stop()
+	n.Stop()
 	snapshot := func(dir string) string {
 		found, err := filepath.Glob(filepath.Join(dir, "__cluster_metadata-0", "*[1-9]*-*.checkpoint"))
 		if err != nil || len(found) == 0 {
@@ -242,8 +242,8 @@ func TestLogVerifyUnderLoad(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	ctx, cancel := context.WithCancel(t.Context())
 	var writer sync.WaitGroup
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic("t"), kgo.UnknownTopicRetries(-1), kgo.AllowAutoTopicCreation())

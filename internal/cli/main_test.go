@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/node"
 )
 
 func TestMain(m *testing.M) {
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 // leaks are looked for.
 var shared struct {
 	sync.Mutex
-	n    *node
+	n    *node.Node
 	addr string
 	http string
 	dir  string
@@ -52,7 +53,7 @@ func sharedNode(t *testing.T) (bootstrap string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shared.n, shared.dir, shared.addr, shared.http = n, dir, n.server.Addr("PLAINTEXT").String(), n.httpAddr().String()
+	shared.n, shared.dir, shared.addr, shared.http = n, dir, n.Addr("PLAINTEXT").String(), n.HTTPAddr().String()
 	return shared.addr
 }
 
@@ -60,26 +61,26 @@ func stopShared() {
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.n != nil {
-		shared.n.stop()
+		shared.n.Stop()
 		os.RemoveAll(shared.dir)
 		shared.n = nil
 	}
 }
 
 // startFor starts a node on free ports and waits until it is ready.
-func startFor(ctx context.Context, dir string, set ...string) (*node, error) {
+func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error) {
 	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: append([]string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen="}, set...)})
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	n, err := startNode(ctx, c, slog.New(slog.DiscardHandler), nil, nil)
+	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{})
 	if err != nil {
 		return nil, err
 	}
-	if err := n.ready(ctx); err != nil {
-		n.stop()
+	if err := n.Ready(ctx); err != nil {
+		n.Stop()
 		return nil, err
 	}
 	return n, nil

@@ -2,9 +2,15 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"io/fs"
+	"math"
 	"os"
+	"path"
 	"runtime/debug"
 	"runtime/metrics"
+	"strings"
+	"sync"
 	"time"
 )
 
@@ -69,3 +75,43 @@ func (m *memoryUse) read() {
 }
 
 func (m *memoryUse) wasteful() bool { return m.held-m.live > max(wasteFloor, m.live/2) }
+
+// memoryLimit returns the bytes that this process may use: the lowest of GOMEMLIMIT and, on Linux, its cgroups' limits
+// and the physical memory. It is math.MaxInt64 if none of them is known.
+var memoryLimit = sync.OnceValue(func() int64 {
+	limit := systemMemoryLimit(os.DirFS("/"))
+	if os.Getenv("GOMEMLIMIT") != "" {
+		limit = min(limit, debug.SetMemoryLimit(-1))
+	}
+	return limit
+})
+
+// systemMemoryLimit reads the limits of cgroup v1 and v2 and the physical memory from the root file system.
+func systemMemoryLimit(root fs.FS) int64 {
+	limit := int64(math.MaxInt64)
+	read := func(name, format string, unit int64) {
+		text, _ := fs.ReadFile(root, name) // a missing file is no limit, like the value "max"
+		var n int64
+		if _, err := fmt.Sscanf(string(text), format, &n); err == nil && n > 0 {
+			limit = min(limit, n*unit)
+		}
+	}
+	read("proc/meminfo", "MemTotal: %d kB", 1<<10)
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // missing on other systems
+	for line := range strings.Lines(string(groups)) {
+		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(rest, ":")
+		mount, file := "sys/fs/cgroup", "memory.max"
+		if controllers == "memory" {
+			mount, file = "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+		} else if controllers != "" {
+			continue
+		}
+		// The limits of ancestors apply too, and a container may have its own group mounted as the root.
+		for dir := path.Join("/", group); dir != "/"; dir = path.Dir(dir) {
+			read(path.Join(mount, dir, file), "%d", 1)
+		}
+		read(path.Join(mount, file), "%d", 1)
+	}
+	return limit
+}

@@ -2,20 +2,15 @@ package cli
 
 import (
 	"context"
-	"fmt"
-	"net"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/config"
-	"github.com/stelelog/stele/internal/ledger"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/telemetry"
 )
 
@@ -92,90 +87,11 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	for _, w := range warnings {
 		logger.Warn("setting", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}
-	tend, stopTending := context.WithCancel(ctx)
-	var tending sync.WaitGroup
-	tending.Go(func() { manageMemory(tend) })
-	defer tending.Wait()
-	defer stopTending()
+	memoryCtx, stopMemory := context.WithCancel(ctx)
+	var memory sync.WaitGroup
+	memory.Go(func() { manageMemory(memoryCtx) })
+	defer memory.Wait()
+	defer stopMemory()
 
-	started := time.Now()
-	n, err := startNode(ctx, c, logger, level, nil)
-	if err != nil && ctx.Err() != nil {
-		return nil // stopped while starting
-	}
-	if err != nil {
-		return err
-	}
-	if err := n.ready(ctx); err != nil {
-		n.unwind()
-		if ctx.Err() != nil {
-			return nil // stopped while starting
-		}
-		return err
-	}
-	n.announce()
-	n.warnOfOverriddenSettings()
-
-	failed := make(<-chan error)
-	if n.broker != nil {
-		failed = n.broker.Failed()
-	}
-	for joined := n.joined; ; joined = nil {
-		select {
-		case <-joined:
-			took := time.Since(started).Round(time.Millisecond)
-			logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", took.String())
-			continue
-		case <-ctx.Done():
-			logger.Info("stopping")
-			n.stop()
-			logger.Info("stopped")
-			return nil
-		case err = <-n.failed:
-		case err = <-failed:
-		}
-		n.unwind()
-		return err
-	}
-}
-
-// announce says what each listener tells clients, and tries whether that is true from
-// here: an advertised address that cannot be reached is the commonest trouble there is.
-func (n *node) announce() {
-	for _, endpoint := range n.advertised() {
-		addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "clients_are_told", addr)
-		conn, err := net.DialTimeout("tcp", addr, time.Second)
-		if err != nil {
-			ledger.Record(n.logger, ledger.Entry{
-				Reason: ledger.ListenerUnreachable, Cause: err.Error(),
-				Info: ledger.BrokerInfo{Broker: n.id, Listener: endpoint.Name, Address: addr},
-			})
-			continue
-		}
-		conn.Close()
-	}
-	if addr := n.httpAddr(); addr != nil {
-		n.logger.Info("http", "bound", addr.String(), "paths", "/readyz /livez /metrics /debug/pprof/")
-	}
-	for _, l := range n.config.ControllerListeners() {
-		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))
-	}
-}
-
-// warnOfOverriddenSettings names the settings that the node was started with and that have no effect, because the cluster
-// holds another value. A cluster holds min.insync.replicas from its first start on (KIP-966), without anybody setting it.
-func (n *node) warnOfOverriddenSettings() {
-	if n.broker == nil {
-		return
-	}
-	cluster, ok := n.broker.Image().ConfigResources().Get(metadata.ConfigResource{Type: metadata.ResourceBroker})
-	if !ok {
-		return
-	}
-	for name, value := range cluster.All() {
-		if given, ok := n.config.Given(name); ok && given != value {
-			n.logger.Warn("setting has no effect: the cluster-wide value goes before it", "name", name, "change_it_with", "stele config set --all-brokers "+name+"=VALUE")
-		}
-	}
+	return node.Run(ctx, c, logger, node.Options{LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true})
 }

@@ -40,8 +40,8 @@ func TestDataDirWithoutEffectIsSaid(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, warnings, err := serveOptions{configFile: file, dataDir: "/mine", dirGiven: true}.parse()
-		said := slices.ContainsFunc(warnings, func(w config.Warning) bool { return w.Source == "--data-dir" && w.Name == "log.dirs" })
-		if err != nil || said != warned {
+		logged := slices.ContainsFunc(warnings, func(w config.Warning) bool { return w.Source == "--data-dir" && w.Name == "log.dirs" })
+		if err != nil || logged != warned {
 			t.Errorf("%q: %v %v", text, warnings, err)
 		}
 	}

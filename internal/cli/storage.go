@@ -2,24 +2,13 @@ package cli
 
 import (
 	"errors"
-	"fmt"
-	"io/fs"
-	"log/slog"
-	"maps"
-	"path/filepath"
-	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/broker"
-	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/display"
-	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/quorum"
-	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/vfs"
 )
 
@@ -44,17 +33,6 @@ func (o *serveOptions) nodeFlags(cmd *cobra.Command) {
 	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-data", "where data is kept, unless log.dirs says otherwise")
 }
 
-// storageView is what one directory holds.
-type storageView struct {
-	Dir       string `json:"dir"`
-	Metadata  bool   `json:"metadata"` // it holds the metadata log
-	State     string `json:"state"`
-	Cluster   string `json:"cluster,omitempty"`
-	Node      *int32 `json:"node,omitempty"`
-	Directory string `json:"directory,omitempty"`
-	Quorum    string `json:"quorum,omitempty"`
-}
-
 func newStorageInfo(e *env) *cobra.Command {
 	var o serveOptions
 	cmd := &cobra.Command{
@@ -70,14 +48,14 @@ when a directory is not formatted, or is not what the settings say.`,
 			if err != nil {
 				return err
 			}
-			views, errs := storageInfo(vfs.OS(), c)
+			views, errs := node.DescribeDirectories(vfs.OS(), c)
 			t := table{header: []string{"DIR", "STATE", "CLUSTER", "NODE", "DIRECTORY", "QUORUM"}}
 			for _, v := range views {
-				node := "-"
+				id := "-"
 				if v.Node != nil {
-					node = strconv.Itoa(int(*v.Node))
+					id = strconv.Itoa(int(*v.Node))
 				}
-				t.add(v.Dir, v.State, display.Text(v.Cluster), node, display.Text(v.Directory), display.Text(v.Quorum))
+				t.add(v.Dir, v.State, display.Text(v.Cluster), id, display.Text(v.Directory), display.Text(v.Quorum))
 			}
 			if err := e.show(views, t); err != nil {
 				return err
@@ -87,69 +65,6 @@ when a directory is not formatted, or is not what the settings say.`,
 	}
 	o.nodeFlags(cmd)
 	return cmd
-}
-
-func storageInfo(fsys vfs.FS, c *config.Broker) (views []storageView, errs []error) {
-	dirs := slices.Clone(c.LogDirs())
-	if !slices.Contains(dirs, c.MetadataDir()) {
-		dirs = append(dirs, c.MetadataDir())
-	}
-	cluster, node := c.String("cluster.id"), int32(c.Int("node.id"))
-	for _, dir := range dirs {
-		view := storageView{Dir: dir, Metadata: dir == c.MetadataDir(), State: "formatted"}
-		failure := func(state, todo string) {
-			view.State = state
-			errs = append(errs, fmt.Errorf("directory %s %s: %s", dir, state, todo))
-		}
-		text, err := vfs.ReadFile(fsys, filepath.Join(dir, "meta.properties"))
-		props := metadata.MetaProperties{}
-		if err == nil {
-			props, err = metadata.ParseMetaProperties(text)
-		}
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-			failure("is not formatted", "`stele serve` formats an empty directory at its first start, `stele storage format` does so before")
-		case err != nil:
-			failure("cannot be read", err.Error())
-		default:
-			view.Cluster, view.Node = props.ClusterID, props.NodeID
-			if props.DirectoryID != kafka.ZeroUUID {
-				view.Directory = props.DirectoryID.String()
-			}
-			switch {
-			case cluster != "" && cluster != props.ClusterID:
-				failure("is of another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
-			case props.NodeID != nil && *props.NodeID != node:
-				failure("is of another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
-			}
-			if cluster == "" {
-				cluster = props.ClusterID
-			}
-			if view.Metadata {
-				view.Quorum = quorumState(fsys, dir)
-			}
-		}
-		views = append(views, view)
-	}
-	return views, errs
-}
-
-// quorumState says in a few words what a metadata directory holds of a quorum.
-func quorumState(fsys vfs.FS, dir string) string {
-	forming, err := quorum.Forming(fsys, dir)
-	if err != nil {
-		return err.Error()
-	}
-	if forming {
-		return "waits for the other voters to form it"
-	}
-	if _, ok := quorum.StoredDirectoryID(fsys, dir); ok {
-		return "a controller's"
-	}
-	if _, err := fsys.Stat(filepath.Join(dir, kafka.MetadataTopic+"-0")); err == nil {
-		return "of Apache Kafka: taken over at the next start"
-	}
-	return "none: a broker's"
 }
 
 func newStorageFormat(e *env) *cobra.Command {
@@ -176,7 +91,12 @@ one up when there is none.`,
 			if !metadata.Level(level).Supported() {
 				return usagef("--metadata-version %d: this version of Stele begins clusters at %d to %d", level, metadata.LevelMin, metadata.LevelLatest)
 			}
-			formatted, cluster, err := formatStorage(c, metadata.Level(level), again, standalone)
+			formatted, cluster, err := node.Format(c, node.FormatOptions{
+				MetadataVersion: metadata.Level(level), IgnoreFormatted: again, Standalone: standalone,
+			})
+			if errors.Is(err, node.ErrFormatOptions) {
+				return usageError{err}
+			}
 			if err != nil {
 				return err
 			}
@@ -194,73 +114,4 @@ one up when there is none.`,
 	cmd.Flags().BoolVar(&standalone, "standalone", false, "found a quorum that the other controllers of controller.quorum.bootstrap.servers are added to; on one node only")
 	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed when all is formatted already")
 	return cmd
-}
-
-// formatStorage formats what is not, as a start would, and says which directories those were.
-func formatStorage(c *config.Broker, level metadata.Level, again, standalone bool) (formatted []string, cluster string, err error) {
-	seams := Seams{}.complete()
-	n := &node{config: c, fs: seams.FS, seams: seams, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: level, standalone: standalone}
-	if standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
-		return nil, "", usagef("--standalone is for a controller that begins alone: process.roles must have controller, and controller.quorum.voters name no others")
-	}
-	if err := n.planDirectories(); err != nil {
-		return nil, "", err
-	}
-	if err := errors.Join(slices.Collect(maps.Values(n.plan.Failed))...); err != nil && !again {
-		return nil, "", err
-	}
-	formatted = n.plan.Fresh()
-	if len(formatted) == 0 {
-		if again {
-			return []string{}, n.plan.ClusterID, nil
-		}
-		return nil, "", fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: `stele storage info` shows it; --ignore-formatted lets this pass", c.MetadataDir(), n.id, n.plan.ClusterID)
-	}
-	if c.HasRole("controller") && level != metadata.LevelLatest {
-		voters, err := n.staticVoters()
-		if err != nil {
-			return nil, "", err
-		}
-		if len(voters) > 1 {
-			return nil, "", usagef("--metadata-version %d: several voters form their cluster together, at level %d", level, metadata.LevelLatest)
-		}
-	}
-	defer n.unwind()
-	if err := n.openDirectories(); err != nil {
-		return nil, "", err
-	}
-	if offline := n.dirs.Offline(); len(offline) > 0 && !again {
-		return nil, "", fmt.Errorf("format %v: not writable; the other directories were formatted", offline)
-	}
-	return append([]string{}, n.plan.Fresh()...), n.plan.ClusterID, nil
-}
-
-// planDirectories inspects the data directories, and rejects a format that would give the node the wrong cluster.
-func (n *node) planDirectories() (err error) {
-	c := n.config
-	n.plan, err = broker.PlanDirectories(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id"))
-	if err != nil || !n.plan.FormatsQuorum() {
-		return err
-	}
-	if !c.HasRole("controller") {
-		if c.String("cluster.id") == "" && len(n.plan.Fresh()) == len(n.plan.IDs) {
-			return errors.New("a new broker must know its cluster: set cluster.id to the id that " +
-				"`stele storage info` shows on a controller")
-		}
-		return nil
-	}
-	if len(c.List("controller.quorum.voters")) > 1 || n.joinsDynamicQuorum() {
-		return nil
-	}
-	// The only voter would start an empty metadata log, and then rename all its partitions as strays.
-	for _, dir := range c.LogDirs() {
-		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
-		for _, entry := range entries {
-			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && tp.Topic != kafka.MetadataTopic {
-				return fmt.Errorf("metadata directory %s is empty, but %s holds partitions: mount or restore it, "+
-					"or set metadata.log.dir to the directory with the metadata log", n.plan.MetadataDir, dir)
-			}
-		}
-	}
-	return nil
 }

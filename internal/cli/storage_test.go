@@ -2,18 +2,15 @@ package cli
 
 import (
 	"bytes"
-	"context"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // offline runs a command that talks to nobody.
@@ -33,7 +30,7 @@ func TestStorage(t *testing.T) {
 	if r := offline("storage", "format", "-d", dir, "--set", "cluster.id=here", "-o", "json"); r.status != 0 || !strings.Contains(r.out, `"cluster": "here"`) || !strings.Contains(r.out, dir) {
 		t.Errorf("%+v", r)
 	}
-	id := properties(t, dir).DirectoryID
+	id := testutil.MetaProperties(t, dir).DirectoryID
 	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) || !strings.Contains(r.out, "a controller's") {
 		t.Errorf("%+v", r)
 	}
@@ -52,9 +49,9 @@ func TestStorage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.stop()
-	if properties(t, dir).DirectoryID != id || n.plan.ClusterID != "here" {
-		t.Errorf("the node started as %s of %s", properties(t, dir).DirectoryID, n.plan.ClusterID)
+	n.Stop()
+	if testutil.MetaProperties(t, dir).DirectoryID != id || n.ClusterID() != "here" {
+		t.Errorf("the node started as %s of %s", testutil.MetaProperties(t, dir).DirectoryID, n.ClusterID())
 	}
 	fresh := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{{"--metadata-version", "6"}, {"--metadata-version", "34"}, {"--metadata-version", "30", "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set", "cluster.id=c"}} {
@@ -86,8 +83,8 @@ func TestM011_formatted_at_each_level(t *testing.T) {
 		if err != nil {
 			t.Fatalf("level %d: %v", c.level, err)
 		}
-		r := runAt(n.server.Addr("PLAINTEXT").String(), "", "topic", "create", "t", "-c", "retention.ms=1000000")
-		n.stop()
+		r := runAt(n.Addr("PLAINTEXT").String(), "", "topic", "create", "t", "-c", "retention.ms=1000000")
+		n.Stop()
 		if r.status != 0 {
 			t.Errorf("level %d: %s", c.level, r.err)
 		}
@@ -155,11 +152,11 @@ func TestClusterFeatures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	shows := func(name, level string) {
 		t.Helper()
-		until(t, name+" is at "+level, func() bool {
+		testutil.Until(t, name+" is at "+level, func() bool {
 			for _, line := range strings.Split(runAt(addr, "", "cluster", "features", "describe").out, "\n") {
 				if words := strings.Fields(line); len(words) == 3 && words[0] == name && words[1] == level {
 					return true
@@ -213,36 +210,5 @@ func TestPartitionElect(t *testing.T) {
 		if r := run(t, "", append([]string{"partition", "elect"}, args...)...); r.status != 2 {
 			t.Errorf("%v: %+v", args, r)
 		}
-	}
-}
-
-// A controller that has no vote, its disk being an emptied one, says in /readyz what it waits for and what to do.
-func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
-	t.Parallel()
-	tr := newTrio(t)
-	tr.separateRoles = true
-	tr.start(1, 2, 3)
-	tr.stop(2) // without a majority, nothing is replaced
-	tr.stop(3)
-	if err := os.RemoveAll(tr.dataDir(3)); err != nil {
-		t.Fatal(err)
-	}
-	for _, when := range []string{"emptied", "started again"} {
-		c, _, err := config.Parse(config.Sources{DataDir: tr.dataDir(3), Set: []string{
-			fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[3]), "http.listen=", "node.id=3", "cluster.id=trio", "process.roles=controller", "controller.quorum.voters=" + tr.voters(),
-		}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		n, err := startNode(ctx, c, slog.New(slog.DiscardHandler), nil, nil)
-		cancel()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if missing := strings.Join(n.readiness.Missing(), "\n"); !strings.Contains(missing, "voter: this controller has no vote") || !strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
-			t.Errorf("%s: /readyz says %q", when, missing)
-		}
-		n.stop()
 	}
 }

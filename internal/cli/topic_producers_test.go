@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // The producers of a topic are shown by partition: what is not known of one as a dash, or -1 for scripts; with --open only
@@ -20,8 +21,8 @@ func TestTopicProducers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	must := func(args ...string) string {
 		t.Helper()
 		r := runAt(addr, "", args...)
@@ -53,7 +54,7 @@ func TestTopicProducers(t *testing.T) {
 		p.Partition, p.Records = int32(partition), b.Bytes()
 		topic.Topic, topic.Partitions = "made", append(topic.Partitions, p)
 		req.Topics = append(req.Topics, topic)
-		resp, err := conn.Request(t.Context(), atMost{req, 11})
+		resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
 		if err != nil {
 			t.Fatal(err)
 		}

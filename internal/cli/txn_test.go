@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // A transaction that is open is listed, described and found with its client and host; one that no coordinator knows of is
@@ -26,8 +27,8 @@ func TestTxn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	run := func(status int, args ...string) string {
 		t.Helper()
 		r := runAt(addr, "", args...)
@@ -130,7 +131,7 @@ func hang(t *testing.T, addr, topic string, partition int32, producer int64, at 
 	p.Partition, p.Records = partition, b.Bytes()
 	one.Topic, one.Partitions = topic, append(one.Partitions, p)
 	req.Topics = append(req.Topics, one)
-	resp, err := conn.Request(t.Context(), atMost{req, 11})
+	resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
 	if err != nil {
 		t.Fatal(err)
 	}

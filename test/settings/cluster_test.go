@@ -18,8 +18,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/cli"
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/vfs"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -30,7 +30,7 @@ type cluster struct {
 	t        *testing.T
 	network  *simnet.Network
 	settings []string // "name=value" for all nodes, or "ID:name=value" for one
-	nodes    map[int]*node
+	nodes    map[int]*testNode
 	skew     atomic.Int64 // nanoseconds added to the nodes' wall clock
 
 	mu sync.Mutex
@@ -40,8 +40,8 @@ type cluster struct {
 	onFile func(vfs.Operation)
 }
 
-type node struct {
-	*cli.Node
+type testNode struct {
+	*node.Node
 	disk *vfs.Mem
 	fs   *vfs.Fault
 	host *simnet.Host
@@ -58,7 +58,7 @@ var baseSettings = []string{
 }
 
 func newCluster(t *testing.T, settings ...string) *cluster {
-	c := &cluster{t: t, network: simnet.New(1), settings: settings, nodes: map[int]*node{}}
+	c := &cluster{t: t, network: simnet.New(1), settings: settings, nodes: map[int]*testNode{}}
 	t.Cleanup(func() {
 		for id := range c.nodes {
 			c.kill(id)
@@ -88,7 +88,7 @@ func (c *cluster) start(id int) error {
 	if err != nil {
 		return err
 	}
-	n := &node{disk: vfs.NewMem(), host: c.network.Attach(id)}
+	n := &testNode{disk: vfs.NewMem(), host: c.network.Attach(id)}
 	if old := c.nodes[id]; old != nil {
 		n.disk = old.disk
 	}
@@ -106,7 +106,7 @@ func (c *cluster) start(id int) error {
 	c.nodes[id] = n
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
-	n.Node, err = cli.StartNode(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), cli.Seams{
+	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
 		FS: n.fs, Now: c.now,
 		Listen: func(network, addr string) (net.Listener, error) {
 			l, err := n.host.Listen(network, addr)

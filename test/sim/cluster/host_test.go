@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/cli"
 	"github.com/stelelog/stele/internal/config"
 	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/vfs"
@@ -48,7 +48,7 @@ type life struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	began  time.Time
-	node   atomic.Pointer[cli.Node]
+	node   atomic.Pointer[node.Node]
 	ready  atomic.Bool
 	ended  chan struct{}
 	// stopping is closed when a stop that somebody asked for is over; nil while nobody has. h.mu guards it.
@@ -144,7 +144,7 @@ func (l *life) run(c *config.Broker) {
 	h := l.h
 	defer close(l.ended)
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
-	n, err := cli.StartNode(l.ctx, c, logger, cli.Seams{
+	n, err := node.Start(l.ctx, c, logger, node.Options{
 		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed,
 		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
 	})
@@ -254,7 +254,7 @@ func (h *host) now() *life {
 }
 
 // node is what runs on the machine now, nil if nothing does that has its parts.
-func (h *host) node() *cli.Node {
+func (h *host) node() *node.Node {
 	if l := h.now(); l != nil {
 		return l.node.Load()
 	}

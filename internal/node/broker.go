@@ -1,0 +1,320 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/group"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/replica/core"
+	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/shard"
+	"github.com/stelelog/stele/internal/txn"
+)
+
+// advertised are the endpoints that clients are told.
+func (n *Node) advertised() []broker.Endpoint {
+	var endpoints []broker.Endpoint
+	for _, l := range n.config.AdvertisedListeners() {
+		l = n.bound(l)
+		protocol, _ := n.config.SecurityProtocol(l.Name)
+		endpoints = append(endpoints, broker.Endpoint{Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: int16(protocol)})
+	}
+	return endpoints
+}
+
+// controllers are the places where this broker looks for the quorum.
+func (n *Node) controllers() ([]broker.Controller, error) {
+	voters, err := n.config.QuorumVoters()
+	if err != nil {
+		return nil, err
+	}
+	var controllers []broker.Controller
+	for _, voter := range voters {
+		controllers = append(controllers, broker.Controller{ID: voter.ID, Addr: net.JoinHostPort(voter.Host, strconv.Itoa(int(voter.Port)))})
+	}
+	servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+	for _, addr := range servers {
+		controllers = append(controllers, broker.Controller{ID: -1, Addr: addr})
+	}
+	if len(controllers) == 0 && n.host != nil {
+		// The bound address, because the advertised one need not be reachable from this machine.
+		own := n.server.Addr(n.config.ControllerListeners()[0].Name)
+		controllers = append(controllers, broker.Controller{ID: n.id, Addr: own.String()})
+	}
+	return controllers, nil
+}
+
+func (n *Node) startBroker() error {
+	controllers, err := n.controllers()
+	if err != nil {
+		return err
+	}
+	paths := map[kafka.UUID]string{}
+	var ids [][16]byte
+	for _, path := range n.dirs.Online() {
+		id := n.plan.IDs[path]
+		paths[id] = path
+		ids = append(ids, id)
+	}
+	n.replicas = replica.New(replica.Options{
+		BrokerID: n.id, Dirs: n.dirs, Directories: paths, Usage: n.fs.Usage, Events: n.replicaEvents(), Logger: n.logger,
+		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
+			c := broker.TopicConfig(image, n.config, n.id, topic)
+			if fit := n.opts.MemoryLimit / producerMemory; c.Log.MaxProducers > fit &&
+				!broker.Settings(image, n.config, n.id).IsSet("producer.id.max.count") {
+				c.Log.MaxProducers = fit
+			}
+			return c
+		},
+		Rates:         func(image *metadata.Image) replica.Rates { return broker.ReplicationRates(image, n.config, n.id) },
+		MoveThreads:   n.config.Int("num.replica.alter.log.dirs.threads"),
+		Cleaner:       func(image *metadata.Image) log.CleanerOptions { return broker.CleanerConfig(image, n.config, n.id) },
+		ReplicaLagMax: n.config.Duration("replica.lag.time.max.ms"), FetchMaxBytes: n.config.Int("fetch.max.bytes"),
+		HighWatermarkCheckpointInterval: n.config.Duration("replica.high.watermark.checkpoint.interval.ms"),
+		CheckpointInterval:              n.config.Duration("log.flush.offset.checkpoint.interval.ms"),
+		RetentionInterval:               n.config.Duration("log.retention.check.interval.ms"),
+		ProducerExpiryInterval:          n.config.Duration("producer.id.expiration.check.interval.ms"),
+		InitialDelay:                    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond), // 0 would be the default
+		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
+		DirectoryFailed:                 n.directoryFailed,
+		Leader:                          n.leader, Follow: n.opts.Follow, Now: n.opts.Now,
+		Fetchers: func(image *metadata.Image) int {
+			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
+		},
+		FetchBackoff: zeroAsDisabled(n.config.Duration("replica.fetch.backoff.ms")),
+		RackAware:    n.config.String("replica.selector.class") == config.RackAwareReplicaSelector,
+		AlterPartition: func(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+			n.broker.AlterPartition(topic, change, done)
+		},
+		VerifyTxn: func(ctx context.Context, v replica.TxnVerification) []error {
+			return n.txnChannel.VerifyProduce(ctx, v)
+		},
+		DirectoryAssigned: func(topic kafka.UUID, partition int32, dir kafka.UUID) {
+			n.broker.ReportPlace(topic, partition, dir)
+		},
+	})
+	n.onStop(func() {
+		epoch := n.cleanBrokerEpoch()
+		if n.broker != nil && n.broker.Epoch() >= 0 {
+			epoch = n.broker.Epoch()
+		}
+		if err := n.replicas.Close(context.Background(), epoch); err != nil {
+			n.logger.Warn("partitions were not closed cleanly", "cause", err)
+		}
+	})
+	n.groups = coordinator.New(coordinator.Options{
+		Config: group.Config{
+			MinSessionTimeout: zeroAsDisabled(n.config.Duration("group.min.session.timeout.ms")), MaxSessionTimeout: n.config.Duration("group.max.session.timeout.ms"),
+			InitialRebalanceDelay: zeroAsDisabled(n.config.Duration("group.initial.rebalance.delay.ms")), MaxSize: n.config.Int("group.max.size"),
+			OffsetMetadataMaxBytes: zeroAsDisabled(n.config.Int("offset.metadata.max.bytes")), OffsetsRetention: n.config.Duration("offsets.retention.minutes"),
+			RetentionCheckInterval: n.config.Duration("offsets.retention.check.interval.ms"), NewUUID: newMemberUUID,
+			Memory:          &shard.Memory{Max: n.memory().groups},
+			ConsumerMaxSize: n.config.Int("group.consumer.max.size"), ConsumerAssignors: n.config.List("group.consumer.assignors"),
+			NoUpgrade: !mayMigrate(n.config, "upgrade"), NoDowngrade: !mayMigrate(n.config, "downgrade"),
+			RegexRefreshInterval: n.config.Duration("group.consumer.regex.refresh.interval.ms"), ConsumerSettings: consumerSettings(n.config, n.id),
+		},
+		Now: n.opts.Now, CommitTimeout: n.config.Duration("offsets.commit.timeout.ms"), Logger: n.logger,
+	})
+	n.onStop(n.groups.Close)
+	previous := n.cleanBrokerEpoch()
+	n.broker = broker.New(broker.Options{
+		NodeID: n.id, ClusterID: n.plan.ClusterID, IncarnationID: n.incarnation, Rack: n.config.String("broker.rack"), Advertised: n.advertised(),
+		Features: brokerFeatures(), LogDirIDs: ids, MetadataDirID: n.plan.IDs[n.plan.MetadataDir], PreviousBrokerEpoch: previous,
+		Controllers: controllers, Dial: n.opts.Dial,
+		HeartbeatInterval:    n.config.Duration("broker.heartbeat.interval.ms"),
+		RegistrationTimeout:  n.config.Duration("initial.broker.registration.timeout.ms"),
+		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
+		ShutdownTimeout:      30 * time.Second,
+		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
+		Publish:              n.publish, OnStanding: n.setBrokerReadiness, FullDirectories: n.fullDirectories, Logger: n.logger,
+	})
+	n.startTransactions()
+	n.image.Store(new(n.broker.Image))
+	n.broker.Start()
+	n.onStop(n.broker.Stop)
+	return nil
+}
+
+// startTransactions makes the transaction coordinator, and what carries its words to other brokers.
+func (n *Node) startTransactions() {
+	n.txnChannel = broker.NewTxnChannel(n.broker, func() *coordinator.Transactions { return n.txns }, broker.TxnChannelOptions{
+		Listener: n.config.InterBrokerListener(), Replicas: n.replicas, Groups: n.groups, RequestTimeout: n.config.Duration("request.timeout.ms"),
+		RetryBackoff: n.config.Duration("add.partitions.to.txn.retry.backoff.ms"), RetryMax: n.config.Duration("add.partitions.to.txn.retry.backoff.max.ms"),
+	})
+	n.onStop(n.txnChannel.Close)
+	n.txns = coordinator.NewTransactions(coordinator.TransactionOptions{
+		Now: n.opts.Now,
+		Config: txn.Config{
+			MaxTimeout: n.config.Duration("transaction.max.timeout.ms"), IDExpiration: n.config.Duration("transactional.id.expiration.ms"),
+			AbortInterval:  n.config.Duration("transaction.abort.timed.out.transaction.cleanup.interval.ms"),
+			ExpiryInterval: n.config.Duration("transaction.remove.expired.transaction.cleanup.interval.ms"), NextProducerID: n.broker.TryProducerID,
+			Memory: &shard.Memory{Max: n.memory().transactions},
+		},
+		NodeID: n.id, CommitTimeout: n.config.Duration("request.timeout.ms"), ProducerID: n.broker.WaitProducerID, WriteMarkers: n.txnChannel.WriteMarkers, Logger: n.logger,
+	})
+	n.onStop(n.txns.Close)
+}
+
+// leader is the broker with that id, as a source of its partitions.
+func (n *Node) leader(id int32) replica.Leader {
+	return n.opts.Leader(id, n.broker.Leader(id, n.followOptions()))
+}
+
+// mayMigrate says whether groups with members may move between the classic protocol and that of KIP-848 in a direction.
+func mayMigrate(c *config.Broker, direction string) bool {
+	policy := c.String("group.consumer.migration.policy")
+	return policy == "bidirectional" || policy == direction
+}
+
+// consumerSettings are those of a group: its own, or else the node's.
+func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image, string) group.ConsumerSettings {
+	return func(image *metadata.Image, id string) group.ConsumerSettings {
+		own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
+		values := broker.Layers(image, static, nodeID).Group(own)
+		return group.ConsumerSettings{
+			SessionTimeout:     values.Duration("consumer.session.timeout.ms"),
+			HeartbeatInterval:  values.Duration("consumer.heartbeat.interval.ms"),
+			AssignmentInterval: values.Duration("consumer.assignment.interval.ms"),
+		}
+	}
+}
+
+// followOptions say how partitions are copied from other brokers.
+func (n *Node) followOptions() broker.FollowOptions {
+	return broker.FollowOptions{
+		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"), MinBytes: int32(n.config.Int("replica.fetch.min.bytes")),
+		MaxBytes: int32(n.config.Int("replica.fetch.max.bytes")), ResponseMaxBytes: int32(n.config.Int("replica.fetch.response.max.bytes")),
+		SocketTimeout: n.config.Duration("replica.socket.timeout.ms"),
+		ReceiveBuffer: n.config.Values().SocketBuffer("replica.socket.receive.buffer.bytes"),
+	}
+}
+
+func (n *Node) fullDirectories() (ids [][16]byte) {
+	for _, path := range n.dirs.Full() {
+		ids = append(ids, n.plan.IDs[path])
+	}
+	return ids
+}
+
+// setBrokerReadiness shows in /readyz how the broker stands with its controller.
+func (n *Node) setBrokerReadiness(trouble string) {
+	if trouble == "" {
+		n.readiness.Met(readyBroker)
+		return
+	}
+	n.readiness.NotMet(readyBroker, trouble)
+}
+
+// publish hands an image to the parts, the log first and the coordinators last.
+func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
+	if delta == nil && n.broker.Image().Offset() < 0 {
+		n.readiness.Explain(readyStarted, func() string { return n.dirs.LoadProgress().String() })
+		err := n.replicas.Load(context.Background(), image)
+		n.readiness.Explain(readyStarted, nil)
+		if err != nil {
+			return err
+		}
+	}
+	n.warnOfTooFewReplicas(image)
+	n.reconfigure(image, delta)
+	n.replicas.Apply(image, delta)
+	n.groups.Apply(n.id, n.replicas, image, delta)
+	n.txns.Apply(n.id, n.replicas, image, delta)
+	return nil
+}
+
+// reconfigure applies the dynamic broker settings that the replica manager does not read itself, and warns about new
+// values that have no effect.
+func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
+	n.cordon(image)
+	if delta != nil && len(delta.Configs) == 0 {
+		return
+	}
+	now, before := broker.Layers(image, n.config, n.id), broker.Layers(n.broker.Image(), n.config, n.id)
+	own := now.EffectiveBroker()
+	n.dirs.SetDiskLimits(diskspace.Limits{Soft: own.Long("log.dir.soft.limit.bytes"), Reserve: own.Long("log.dir.reserve.bytes")})
+	n.server.SetConnectionLimits(now.ConnectionLimits())
+	warn := func(values, old map[string]string) {
+		for name, value := range values {
+			if reason := config.IgnoredDynamic(name, value); reason != "" && old[name] != value {
+				n.logger.Warn("dynamic setting ignored", "name", name, "cause", reason)
+			}
+		}
+	}
+	warn(now.Cluster, before.Cluster)
+	warn(now.Broker, before.Broker)
+	for resource := range image.ConfigResources().All() {
+		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) {
+			n.logger.Warn("client metrics subscription ignored: client telemetry is not supported", "name", resource.Name)
+		}
+	}
+}
+
+// cordon keeps new replicas out of the directories that cordoned.log.dirs names, and tells the controller.
+func (n *Node) cordon(image *metadata.Image) {
+	before := n.dirs.Cordoned()
+	var named []string
+	for _, dir := range broker.Settings(image, n.config, n.id).List("cordoned.log.dirs") {
+		for _, path := range n.config.LogDirs() {
+			if server.SameDirectory(dir, path) {
+				dir = path
+			}
+		}
+		named = append(named, dir)
+	}
+	n.dirs.Cordon(named)
+	after := n.dirs.Cordoned()
+	if slices.Equal(before, after) {
+		return
+	}
+	n.logger.Info("cordoned log directories", "before", before, "after", after)
+	ids := [][16]byte{}
+	for _, path := range after {
+		ids = append(ids, n.plan.IDs[path])
+	}
+	n.broker.SetCordonedDirs(ids)
+}
+
+func brokerFeatures() []broker.FeatureRange {
+	var ranges []broker.FeatureRange
+	for _, f := range metadata.SupportedFeatures() {
+		ranges = append(ranges, broker.FeatureRange{Name: f.Name, Min: f.Min, Max: f.Max})
+	}
+	return ranges
+}
+
+// startLedgerWriter has the node's events copied to their topic from now on.
+func (n *Node) startLedgerWriter() {
+	ctx, cancel := context.WithCancel(context.Background())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		n.broker.RetainLedger(ctx, n.ledger, n.config.InterBrokerListener(), n.brokerAPI.CreateLedgerTopic)
+	})
+	n.stopLedgerWriter = func() {
+		cancel()
+		writer.Wait()
+	}
+	n.onStop(n.stopLedgerWriter)
+}
+
+// newMemberUUID is the random half of a member id, in the common 8-4-4-4-12 form.
+func newMemberUUID() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // it does not fail
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
+}

@@ -1,0 +1,427 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// The controller's part of a node: its voter, its connections to the others, and its registration.
+
+// Identity returns the cluster, node and metadata directory IDs that identify this node in the quorum.
+func (n *Node) Identity() quorum.Identity {
+	return quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: n.plan.IDs[n.plan.MetadataDir]}
+}
+
+// connectControllers makes the mesh by which this controller speaks with the others of controller.quorum.voters.
+func (n *Node) connectControllers() error {
+	voters, err := n.config.QuorumVoters()
+	if err != nil {
+		return err
+	}
+	addresses := map[int32]string{}
+	for _, v := range voters {
+		addresses[v.ID] = net.JoinHostPort(v.Host, strconv.Itoa(int(v.Port)))
+	}
+	var names []string
+	for _, l := range n.config.ControllerListeners() {
+		names = append(names, l.Name)
+	}
+	n.peers = quorum.NewMesh(quorum.MeshOptions{
+		Identity: n.Identity(), Addresses: addresses, Listeners: names, Dial: n.opts.Dial,
+		Timeout: n.config.Duration("controller.quorum.request.timeout.ms"), ErrorCode: server.ErrorCode, Logger: n.logger,
+	})
+	n.onStop(n.peers.Close)
+	return nil
+}
+
+// staticVoters are the ids in controller.quorum.voters, this node's own if there are none.
+func (n *Node) staticVoters() ([]int32, error) {
+	voters, err := n.config.QuorumVoters()
+	if err != nil {
+		return nil, err
+	}
+	if len(voters) == 0 {
+		return []int32{n.id}, nil
+	}
+	var ids []int32
+	for _, v := range voters {
+		ids = append(ids, v.ID)
+	}
+	if !slices.Contains(ids, n.id) {
+		return nil, fmt.Errorf("node %d has the controller role but is not in controller.quorum.voters: add %d@host:port there, on every node, or leave controller out of process.roles", n.id, n.id)
+	}
+	return ids, nil
+}
+
+// formatQuorum prepares a new metadata directory: whole where this node is the only voter, else for formQuorum to
+// complete when the others have been heard of.
+func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
+	voters, err := n.staticVoters()
+	if err != nil {
+		return err
+	}
+	if len(voters) > 1 {
+		if n.config.String("cluster.id") == "" {
+			return errors.New("several voters can only form a quorum if they know that they belong together: set cluster.id to the same value on each, for example cluster.id=my-cluster")
+		}
+		return quorum.MarkForming(n.fs, dir)
+	}
+	if n.joinsDynamicQuorum() {
+		if n.config.String("cluster.id") == "" {
+			return errors.New("controller.quorum.bootstrap.servers names several controllers: format the first with `stele storage format --standalone`, and set cluster.id on the others to the id that it prints")
+		}
+		return n.writeNoVoter(dir, id)
+	}
+	self := quorum.Voter{VoterID: n.id, VoterDirectoryID: id, Endpoints: n.controllerEndpoints(), KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
+	return n.writeQuorum(dir, id, []quorum.Voter{self})
+}
+
+// joinsDynamicQuorum says whether a new controller waits to be added to a quorum (KIP-853) instead of founding one: if each
+// founded its own there would be several clusters of one id. One bootstrap server and no cluster.id is Kafka's stock
+// server.properties, a single node.
+func (n *Node) joinsDynamicQuorum() bool {
+	servers := len(n.config.List("controller.quorum.bootstrap.servers"))
+	static := len(n.config.List("controller.quorum.voters")) > 0
+	return !n.standalone && !static && (servers > 1 || servers == 1 && n.config.String("cluster.id") != "")
+}
+
+func (n *Node) writeNoVoter(dir string, id kafka.UUID) error {
+	return quorum.FormatNoVoter(quorum.FormatOptions{
+		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
+		Bootstrap: metadata.BootstrapRecords(n.newLevel),
+	})
+}
+
+// voteAdvice explains to an operator how a controller without a vote gets one.
+func (n *Node) voteAdvice() string {
+	advice := fmt.Sprintf("this controller has no vote: if voter %d lost its directory at this address, a healthy "+
+		"majority replaces it within seconds; otherwise run `stele cluster voters add %s`", n.id, n.ownController())
+	if n.joinsDynamicQuorum() {
+		advice += "; the first controller of a cluster is formatted with `stele storage format --standalone`"
+	}
+	return advice
+}
+
+// awaitQuorum waits, on a node with both roles, until the quorum has a leader. The registration timeout must not end
+// the process before that: voters that start later need this one for a majority.
+func (n *Node) awaitQuorum(ctx context.Context) error {
+	for n.host != nil {
+		known, changed := n.broker.ControllerKnown()
+		if known || n.host.Status().LeaderID >= 0 {
+			break
+		}
+		select {
+		case <-changed:
+		case <-n.host.Status().Changed():
+		case err := <-n.failed:
+			return err
+		case err := <-n.broker.Failed():
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (n *Node) writeQuorum(dir string, id kafka.UUID, voters []quorum.Voter) error {
+	return quorum.Format(quorum.FormatOptions{
+		FS: n.fs, Dir: dir, Identity: quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: id},
+		Voters: voters, Bootstrap: metadata.BootstrapRecords(n.newLevel),
+	})
+}
+
+// formatAsObserver makes this node a controller without a vote: its quorum is there, and knows it by a directory that is gone.
+func (n *Node) formatAsObserver(why error) error {
+	dir := n.plan.MetadataDir
+	err := n.writeNoVoter(dir, n.plan.IDs[dir])
+	if err == nil {
+		err = quorum.Formed(n.fs, dir)
+	}
+	if err != nil {
+		return err
+	}
+	n.logger.Warn("the quorum does not know this metadata directory", "node", n.id, "cause", why)
+	return nil
+}
+
+// ownController is where this controller listens.
+func (n *Node) ownController() string {
+	for _, e := range n.controllerEndpoints() {
+		return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
+	}
+	return ""
+}
+
+// formQuorum waits, in a new quorum of several voters, until all have been heard of, and formats this one's part.
+func (n *Node) formQuorum(ctx context.Context) error {
+	dir := n.plan.MetadataDir
+	forming, err := quorum.Forming(n.fs, dir)
+	if err != nil || !forming {
+		return err
+	}
+	ids, err := n.staticVoters()
+	if err != nil {
+		return err
+	}
+	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id, "directory", n.plan.IDs[dir].String(), "voters", ids)
+	voters, err := n.peers.Form(ctx, ids, func(text string) {
+		n.logger.Info("waiting for the other voters", "cause", text)
+		n.readiness.NotMet(readyStarted, "waits for the other voters of its quorum: "+text)
+	})
+	n.readiness.NotMet(readyStarted, "has not been reached yet")
+	var emptied *quorum.EmptiedDiskError
+	if errors.As(err, &emptied) {
+		return n.formatAsObserver(err)
+	}
+	if err != nil {
+		return err
+	}
+	if err := n.writeQuorum(dir, n.plan.IDs[dir], voters); err != nil {
+		return err
+	}
+	n.peers.Wrote()
+	if err := quorum.Formed(n.fs, dir); err != nil {
+		return err
+	}
+	n.logger.Info("formatted", "cluster", n.plan.ClusterID, "node", n.id, "metadata_dir", dir, "voters", ids)
+	return nil
+}
+
+func (n *Node) controllerEndpoints() []metadata.VoterEndpoint {
+	var endpoints []metadata.VoterEndpoint
+	for _, l := range n.config.AdvertisedControllers() {
+		l = n.bound(l)
+		endpoints = append(endpoints, metadata.VoterEndpoint{Name: l.Name, Host: l.Host, Port: l.Port})
+	}
+	return endpoints
+}
+
+func (n *Node) startQuorum(ctx context.Context) error {
+	if err := n.formQuorum(ctx); err != nil {
+		return err
+	}
+	host, err := quorum.Open(quorum.Options{
+		FS: n.fs, Now: n.opts.Now, Dir: n.plan.MetadataDir, Identity: n.Identity(),
+		Controller: controller.Options{NodeID: n.id, ClusterID: n.plan.ClusterID, Static: n.config,
+			MemoryLimit: n.opts.MemoryLimit, Rand: mathrand.New(mathrand.NewPCG(mathrand.Uint64(), mathrand.Uint64()))},
+		Config: quorum.Config{
+			SegmentBytes: int32(n.config.Int("metadata.log.segment.bytes")), SegmentMs: n.config.Long("metadata.log.segment.ms"),
+			Snapshots: quorum.SnapshotRules{
+				BytesBetween: n.config.Long("metadata.log.max.record.bytes.between.snapshots"), MaxInterval: zeroAsDisabled(n.config.Duration("metadata.log.max.snapshot.interval.ms")),
+				// SnapshotRules treats zero as the default; the smallest positive value retains nothing either.
+				RetentionBytes: cmp.Or(n.config.Long("metadata.max.retention.bytes"), 1),
+				Retention:      cmp.Or(n.config.Duration("metadata.max.retention.ms"), 1),
+			},
+			ElectionTimeout: n.config.Duration("controller.quorum.election.timeout.ms"),
+		},
+		Endpoints: n.controllerEndpoints(), Transport: n.peers, ErrorCode: server.ErrorCode, Logger: n.logger,
+		NeedRoom: n.releaseReserve,
+	})
+	if err != nil {
+		return err
+	}
+	if err := n.peers.CheckNoTwin(ctx, host.Status()); err != nil {
+		return errors.Join(err, host.Close())
+	}
+	voters := host.Status().Voters
+	alone := len(voters) == 1 && voters[0].VoterID == n.id
+	if alone && host.Status().LeaderEpoch == 0 {
+		servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+		if err := n.peers.CheckNoOtherQuorum(ctx, servers); err != nil {
+			return errors.Join(err, host.Close())
+		}
+	}
+	n.host = host
+	if len(voters) == 0 {
+		n.logger.Warn(n.voteAdvice())
+	}
+	n.readiness.NotMet(readyVoter, n.voteAdvice())
+	n.peers.Attach(host)
+	host.Start()
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		<-host.Done()
+		if err := host.Err(); err != nil {
+			n.fail(fmt.Errorf("the metadata log in %s: %w", n.plan.MetadataDir, err))
+		}
+	})
+	n.onStop(func() {
+		if err := host.Close(); err != nil {
+			n.logger.Error("the quorum was not closed cleanly", "cause", err)
+		}
+		watching.Wait()
+	})
+	n.image.Store(new(host.Committed))
+	n.controllerAPI.Open(host, server.ControllerNode{ID: n.id, Config: n.config, OwnBroker: n.ownBroker(), Logger: n.logger, LogLevel: n.opts.LogLevel, Dial: n.opts.Dial, Reach: n.peers.Reach})
+	if alone {
+		if err := host.WaitActive(ctx); err != nil {
+			return err
+		}
+		if err := n.controllerAPI.Register(ctx, n.controllerRegistration()); err != nil {
+			return err
+		}
+		n.readiness.Met(readyVoter)
+	}
+	// In the background: the other voters may not have started yet, and need this node to.
+	joining, cancel := context.WithCancel(context.Background())
+	var done sync.WaitGroup
+	done.Go(func() { n.followMembership(joining) })
+	n.onStop(func() {
+		cancel()
+		done.Wait()
+	})
+	return nil
+}
+
+// followMembership registers this controller once it votes, and keeps the readiness condition for its vote up to date.
+//
+// The registration is appended after the change that made this node a voter was committed. When the node has applied
+// it, every voter with a longer log knows that change too, so the quorum survives the loss of another voter.
+func (n *Node) followMembership(ctx context.Context) {
+	markJoined := sync.OnceFunc(func() { close(n.joined) })
+	advice, logged := n.voteAdvice(), ""
+	accepted := false // the leader has committed the registration
+	for {
+		status := n.host.Status()
+		retry := time.After(registerInterval)
+		var err error
+		switch {
+		case !status.Voting:
+			n.readiness.NotMet(readyVoter, advice)
+			if len(status.Voters) == 0 && n.config.Bool("controller.quorum.auto.join.enable") {
+				err = n.requestVote(ctx)
+			}
+		case n.controllerRegistered(status):
+			n.readiness.Met(readyVoter)
+			markJoined()
+			retry, accepted = nil, false
+		default:
+			n.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
+				"must be running, and `stele cluster voters list` must show this node's directory")
+			if !accepted {
+				err = n.registerWithLeader(ctx)
+				accepted = err == nil && n.host.Committed().MetadataVersion() >= metadata.LevelControllerRecords
+			}
+		}
+		if err != nil && err.Error() != logged && ctx.Err() == nil {
+			logged = err.Error()
+			n.logger.Debug("not registered with the active controller yet", "cause", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-n.host.Done():
+			return
+		case <-status.Changed():
+		case <-retry:
+		}
+	}
+}
+
+// controllerRegistered reports whether this node has applied its own registration. Before KIP-919 there is none, and a
+// known leader is enough.
+func (n *Node) controllerRegistered(status *quorum.Status) bool {
+	image := n.host.Committed()
+	if level := image.MetadataVersion(); level < metadata.LevelControllerRecords {
+		return level > 0 && status.LeaderID >= 0
+	}
+	c, ok := image.Controller(n.id)
+	return ok && c.IncarnationID == n.incarnation
+}
+
+// requestVote sends AddRaftVoter for this node to a random bootstrap server (KIP-853). Only the leader accepts it, and
+// only if no voter has this node id.
+func (n *Node) requestVote(ctx context.Context) error {
+	servers, _ := n.config.QuorumBootstrapServers() // validated by Parse
+	if len(servers) == 0 {
+		return nil
+	}
+	self := n.Identity()
+	req := kmsg.NewPtrAddRaftVoterRequest()
+	req.ClusterID, req.VoterID, req.VoterDirectoryID = &self.ClusterID, self.NodeID, self.DirectoryID
+	for _, e := range n.controllerEndpoints() {
+		req.Listeners = append(req.Listeners, kmsg.AddRaftVoterRequestListener{Name: e.Name, Host: e.Host, Port: e.Port})
+	}
+	resp, err := n.requestController(ctx, servers[mathrand.IntN(len(servers))], req)
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.AddRaftVoterResponse).ErrorCode)
+}
+
+// requestController sends one request to the controller at addr, over a new connection.
+func (n *Node) requestController(ctx context.Context, addr string, req kmsg.Request) (kmsg.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.config.Duration("controller.quorum.request.timeout.ms"))
+	defer cancel()
+	conn, err := wire.Dial(ctx, n.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprint("controller-", n.id)})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return conn.Request(ctx, req)
+}
+
+// registerInterval is how often a controller that is not registered tries to be.
+const registerInterval = 200 * time.Millisecond
+
+// registerWithLeader sends this controller's registration to the active one.
+func (n *Node) registerWithLeader(ctx context.Context) error {
+	status := n.host.Status()
+	if status.Active {
+		return n.controllerAPI.Register(ctx, n.controllerRegistration())
+	}
+	addr := n.peers.LeaderAddress(status)
+	if addr == "" {
+		return errors.New("the quorum has no leader")
+	}
+	resp, err := n.requestController(ctx, addr, n.controllerRegistration())
+	if err != nil {
+		return err
+	}
+	return kerr.ErrorForCode(resp.(*kmsg.ControllerRegistrationResponse).ErrorCode)
+}
+
+// controllerRegistration is what the metadata log is told of this controller.
+func (n *Node) controllerRegistration() *kmsg.ControllerRegistrationRequest {
+	req := kmsg.NewPtrControllerRegistrationRequest()
+	req.ControllerID, req.IncarnationID = n.id, n.incarnation
+	for _, l := range n.config.AdvertisedControllers() {
+		l = n.bound(l)
+		protocol, _ := n.config.SecurityProtocol(l.Name)
+		one := kmsg.NewControllerRegistrationRequestListener()
+		one.Name, one.Host, one.Port, one.SecurityProtocol = l.Name, l.Host, l.Port, int16(protocol)
+		req.Listeners = append(req.Listeners, one)
+	}
+	for _, f := range metadata.SupportedFeatures() {
+		one := kmsg.NewControllerRegistrationRequestFeature()
+		one.Name, one.MinSupportedVersion, one.MaxSupportedVersion = f.Name, f.Min, f.Max
+		req.Features = append(req.Features, one)
+	}
+	return req
+}
+
+// releaseReserve gives the metadata log, whose disk is full, part of what is kept for that.
+func (n *Node) releaseReserve() {
+	if n.dirs.ReleaseBallast(n.plan.MetadataDir) {
+		n.logger.Warn("the disk is full: part of the reserve file is given up for the metadata log", "dir", n.plan.MetadataDir)
+	}
+}

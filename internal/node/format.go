@@ -1,0 +1,172 @@
+package node
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/vfs"
+)
+
+// DirectoryInfo is what one directory holds.
+type DirectoryInfo struct {
+	Dir       string `json:"dir"`
+	Metadata  bool   `json:"metadata"` // it holds the metadata log
+	State     string `json:"state"`
+	Cluster   string `json:"cluster,omitempty"`
+	Node      *int32 `json:"node,omitempty"`
+	Directory string `json:"directory,omitempty"`
+	Quorum    string `json:"quorum,omitempty"`
+}
+
+func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, errs []error) {
+	dirs := slices.Clone(c.LogDirs())
+	if !slices.Contains(dirs, c.MetadataDir()) {
+		dirs = append(dirs, c.MetadataDir())
+	}
+	cluster, node := c.String("cluster.id"), int32(c.Int("node.id"))
+	for _, dir := range dirs {
+		view := DirectoryInfo{Dir: dir, Metadata: dir == c.MetadataDir(), State: "formatted"}
+		failure := func(state, todo string) {
+			view.State = state
+			errs = append(errs, fmt.Errorf("directory %s %s: %s", dir, state, todo))
+		}
+		text, err := vfs.ReadFile(fsys, filepath.Join(dir, "meta.properties"))
+		props := metadata.MetaProperties{}
+		if err == nil {
+			props, err = metadata.ParseMetaProperties(text)
+		}
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			failure("is not formatted", "`stele serve` formats an empty directory at its first start, `stele storage format` does so before")
+		case err != nil:
+			failure("cannot be read", err.Error())
+		default:
+			view.Cluster, view.Node = props.ClusterID, props.NodeID
+			if props.DirectoryID != kafka.ZeroUUID {
+				view.Directory = props.DirectoryID.String()
+			}
+			switch {
+			case cluster != "" && cluster != props.ClusterID:
+				failure("is of another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
+			case props.NodeID != nil && *props.NodeID != node:
+				failure("is of another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
+			}
+			if cluster == "" {
+				cluster = props.ClusterID
+			}
+			if view.Metadata {
+				view.Quorum = quorumState(fsys, dir)
+			}
+		}
+		views = append(views, view)
+	}
+	return views, errs
+}
+
+// quorumState says in a few words what a metadata directory holds of a quorum.
+func quorumState(fsys vfs.FS, dir string) string {
+	forming, err := quorum.Forming(fsys, dir)
+	if err != nil {
+		return err.Error()
+	}
+	if forming {
+		return "waits for the other voters to form it"
+	}
+	if _, ok := quorum.StoredDirectoryID(fsys, dir); ok {
+		return "a controller's"
+	}
+	if _, err := fsys.Stat(filepath.Join(dir, kafka.MetadataTopic+"-0")); err == nil {
+		return "of Apache Kafka: taken over at the next start"
+	}
+	return "none: a broker's"
+}
+
+// FormatOptions correspond to the flags of `stele storage format`.
+type FormatOptions struct {
+	MetadataVersion metadata.Level // of a new cluster; must be the latest if there are several voters
+	IgnoreFormatted bool           // succeed if directories are already formatted or unusable
+	Standalone      bool           // make this controller the only initial voter of a dynamic quorum (KIP-853)
+}
+
+// ErrFormatOptions is wrapped by errors for FormatOptions that contradict the node's settings.
+var ErrFormatOptions = errors.New("invalid option")
+
+// Format formats the node's missing or empty directories, as its first start would, and returns them with the cluster ID.
+func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster string, err error) {
+	opts := Options{}.withDefaults()
+	n := &Node{config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: o.MetadataVersion, standalone: o.Standalone}
+	if o.Standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
+		return nil, "", fmt.Errorf("%w: --standalone is for a controller that begins alone: process.roles must have controller, and controller.quorum.voters name no others", ErrFormatOptions)
+	}
+	if err := n.planDirectories(); err != nil {
+		return nil, "", err
+	}
+	if err := errors.Join(slices.Collect(maps.Values(n.plan.Failed))...); err != nil && !o.IgnoreFormatted {
+		return nil, "", err
+	}
+	formatted = n.plan.Fresh()
+	if len(formatted) == 0 {
+		if o.IgnoreFormatted {
+			return []string{}, n.plan.ClusterID, nil
+		}
+		return nil, "", fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: `stele storage info` shows it; --ignore-formatted lets this pass", c.MetadataDir(), n.id, n.plan.ClusterID)
+	}
+	if c.HasRole("controller") && o.MetadataVersion != metadata.LevelLatest {
+		voters, err := n.staticVoters()
+		if err != nil {
+			return nil, "", err
+		}
+		if len(voters) > 1 {
+			return nil, "", fmt.Errorf("%w: --metadata-version %d: several voters form their cluster together, at level %d", ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
+		}
+	}
+	defer n.Kill()
+	if err := n.openDirectories(); err != nil {
+		return nil, "", err
+	}
+	if offline := n.dirs.Offline(); len(offline) > 0 && !o.IgnoreFormatted {
+		return nil, "", fmt.Errorf("format %v: not writable; the other directories were formatted", offline)
+	}
+	return append([]string{}, n.plan.Fresh()...), n.plan.ClusterID, nil
+}
+
+// planDirectories inspects the data directories, and rejects a format that would give the node the wrong cluster.
+func (n *Node) planDirectories() (err error) {
+	c := n.config
+	n.plan, err = newDirectoryPlan(n.fs, c.LogDirs(), c.MetadataDir(), n.id, c.String("cluster.id"))
+	if err != nil || !n.plan.FormatsQuorum() {
+		return err
+	}
+	if !c.HasRole("controller") {
+		if c.String("cluster.id") == "" && len(n.plan.Fresh()) == len(n.plan.IDs) {
+			return errors.New("a new broker must know its cluster: set cluster.id to the id that " +
+				"`stele storage info` shows on a controller")
+		}
+		return nil
+	}
+	if len(c.List("controller.quorum.voters")) > 1 || n.joinsDynamicQuorum() {
+		return nil
+	}
+	// The only voter would start an empty metadata log, and then rename all its partitions as strays.
+	for _, dir := range c.LogDirs() {
+		entries, _ := n.fs.ReadDir(dir) // a directory that cannot be read goes offline
+		for _, entry := range entries {
+			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && tp.Topic != kafka.MetadataTopic {
+				return fmt.Errorf("metadata directory %s is empty, but %s holds partitions: mount or restore it, "+
+					"or set metadata.log.dir to the directory with the metadata log", n.plan.MetadataDir, dir)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,45 @@
+package node
+
+import (
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/network"
+)
+
+// connectionMemory is the part of the memory limit, in bytes, for which one connection is accepted. An idle connection
+// takes about a third of it.
+const connectionMemory = 64 << 10
+
+// memoryBudgets are the bounds, in bytes, of the memory that clients can make a node use.
+type memoryBudgets struct {
+	requests, response             int64 // for a single one
+	stage                          int64 // for all requests in one stage of processing
+	groups, transactions, sessions int64
+}
+
+// newMemoryBudgets returns the configured bounds. Defaults are lowered to fit a process limited to limit bytes.
+func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
+	setting := func(name string, share int64) int64 {
+		if c.IsSet(name) {
+			return c.Long(name)
+		}
+		return min(c.Long(name), share)
+	}
+	b := memoryBudgets{
+		requests: c.Long("queued.max.request.bytes"),
+		response: min(2*network.DefaultRequestMemory, limit/8),
+		groups:   setting("group.coordinator.max.bytes", limit/8),
+		sessions: setting("max.incremental.fetch.session.cache.bytes", limit/32),
+	}
+	if b.stage = b.requests; b.requests <= 0 {
+		b.stage = min(network.DefaultRequestMemory, limit/16)
+		b.requests = min(network.DefaultRequestMemory, limit/8)
+	}
+	b.transactions = b.groups / 4
+	return b
+}
+
+func (n *Node) memory() memoryBudgets { return newMemoryBudgets(n.config, n.opts.MemoryLimit) }
+
+// producerMemory is the part of the memory limit, in bytes, for which one producer state is allowed by default. A state
+// takes about 300 bytes.
+const producerMemory = 4 << 10

@@ -1,0 +1,406 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/kafka"
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/log"
+	"github.com/stelelog/stele/internal/log/diskspace"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
+	"github.com/stelelog/stele/internal/quorum"
+	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/server"
+	"github.com/stelelog/stele/internal/telemetry"
+	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// Node is one running `stele serve`: it connects the parts and owns their order of
+// starting and stopping, nothing else.
+type Node struct {
+	config *config.Broker
+	fs     vfs.FS
+	opts   Options
+	logger *slog.Logger
+	id     int32
+
+	plan             *directoryPlan
+	takeover         *takeover // nil: the directories are ours already
+	incarnation      kafka.UUID
+	standalone       bool           // the operator says that this controller founds its quorum alone
+	newLevel         metadata.Level // metadata.version of a cluster that this node begins alone
+	server           *network.Server
+	controllerAPI    *server.ControllerAPI
+	peers            *quorum.Mesh // to the other controllers; nil without that role
+	brokerAPI        *server.BrokerAPI
+	host             *quorum.Host
+	dirs             *log.Dirs
+	replicas         *replica.Manager
+	groups           *coordinator.Runtime
+	txns             *coordinator.Transactions
+	txnChannel       *broker.TxnChannel
+	broker           *broker.Broker
+	failed           chan error
+	events           replica.Events
+	ledger           *ledger.Ledger
+	stopLedgerWriter func() // writes the ledger's last events to its topic; nil while none are written
+	closers          []func()
+	// image is where ApiVersions, which is answered before anything else is there, finds the cluster's features;
+	// nil before there are any.
+	image atomic.Pointer[func() *metadata.Image]
+
+	http      *telemetry.Endpoint
+	readiness *telemetry.Readiness
+	running   atomic.Bool // all parts above are there for good
+
+	joined        chan struct{} // closed when the node first has its vote; at once if it is no controller
+	repairsLogged []string      // by warnOfTooFewReplicas
+}
+
+// Start binds the listeners, opens or formats the directories, and starts the configured roles. Errors in ports,
+// directories and settings are detected before anything changes on disk. ctx bounds only the startup. Call Ready to
+// begin serving clients, and Stop or Kill to release the node.
+func Start(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Options) (*Node, error) {
+	opts = opts.withDefaults()
+	n := &Node{
+		config: c, fs: opts.FS, opts: opts, id: int32(c.Int("node.id")),
+		incarnation: kafka.NewUUID(rand.Reader), newLevel: metadata.LevelLatest, failed: make(chan error, 1),
+	}
+	n.ledger = ledger.New(n.id, n.incarnation.String())
+	n.logger = n.ledger.Logger(logger)
+	if err := n.start(ctx); err != nil {
+		n.Kill()
+		return nil, err
+	}
+	return n, nil
+}
+
+func (n *Node) start(ctx context.Context) (err error) {
+	c := n.config
+	n.joined = make(chan struct{})
+	if err := checkSecurityProtocols(c); err != nil {
+		return err
+	}
+	if err := n.planDirectories(); err != nil {
+		return err
+	}
+	if n.takeover, err = n.checkTakeover(ctx); err != nil {
+		return err
+	}
+	defer n.takeover.release()
+	if err := n.listen(); err != nil {
+		return err
+	}
+	if err := n.listenHTTP(); err != nil {
+		return err
+	}
+	if err := n.takeOver(); err != nil {
+		return err
+	}
+	if err := n.openDirectories(); err != nil {
+		return err
+	}
+	if c.HasRole("controller") {
+		if err := n.startQuorum(ctx); err != nil {
+			return err
+		}
+	} else {
+		close(n.joined)
+	}
+	if c.HasRole("broker") {
+		if err := n.startBroker(); err != nil {
+			return err
+		}
+	}
+	n.started()
+	return nil
+}
+
+// onStop notes what undoes the step just taken; unwind runs them backwards.
+func (n *Node) onStop(f func()) { n.closers = append(n.closers, f) }
+
+func (n *Node) Kill() {
+	for i := len(n.closers) - 1; i >= 0; i-- {
+		n.closers[i]()
+	}
+	n.closers = nil
+}
+
+// listen binds every listener. Requests that come before their part is there wait.
+func (n *Node) listen() error {
+	opts := network.Options{
+		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.opts.Authorizer,
+		MaxRequest: n.config.Int("socket.request.max.bytes"), RequestMemory: n.memory().requests,
+		MaxIdle: n.config.Duration("connections.max.idle.ms"), WriteTimeout: writeTimeout(n.config.Duration("connections.max.idle.ms")),
+		Limits:        new(config.Layers{Static: n.config}.ConnectionLimits()),
+		MaxSockets:    maxSockets(n.config.Int("log.max.open.files"), handleLimit()),
+		ReceiveBuffer: n.config.Values().SocketBuffer("socket.receive.buffer.bytes"),
+		SendBuffer:    n.config.Values().SocketBuffer("socket.send.buffer.bytes"),
+		Listen:        n.opts.Listen,
+	}
+	if n.config.HasRole("broker") {
+		n.brokerAPI = server.NewBrokerAPI()
+		opts.IsBroker = n.brokerAPI.IsBroker
+		opts.Handlers = append(opts.Handlers, n.brokerAPI.Handlers()...)
+		for _, l := range n.config.ClientListeners() {
+			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeBroker))
+		}
+		n.onStop(n.brokerAPI.Close)
+	}
+	if n.config.HasRole("controller") {
+		if err := n.connectControllers(); err != nil {
+			return err
+		}
+		opts.Handlers = append(opts.Handlers, server.QuorumPeer(n.peers.Serve))
+		n.controllerAPI = server.NewControllerAPI(n.plan.ClusterID)
+		opts.OnPeerClosed = n.controllerAPI.PeerClosed
+		n.onStop(n.controllerAPI.Close)
+		opts.Handlers = append(opts.Handlers, n.controllerAPI.Handlers()...)
+		for _, l := range n.config.ControllerListeners() {
+			opts.Listeners = append(opts.Listeners, n.listener(l, wire.ScopeController))
+		}
+	}
+	opts.MaxResponse, opts.BudgetSize = n.memory().response, n.memory().stage
+	opts.MaxSockets = min(opts.MaxSockets, int(n.opts.MemoryLimit/connectionMemory))
+	opts.CollectGarbage = n.opts.CollectGarbage
+	n.server = network.New(opts)
+	if err := n.server.Start(); err != nil {
+		return err
+	}
+	if n.peers != nil {
+		n.peers.SetEndpoints(n.controllerEndpoints())
+	}
+	n.onStop(func() {
+		drain, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		if err := n.server.Shutdown(drain); err != nil {
+			n.logger.Warn("connections were cut off", "cause", err)
+		}
+	})
+	return nil
+}
+
+func (n *Node) listener(l config.Listener, scope wire.Scope) network.Listener {
+	protocol, err := n.config.SecurityProtocol(l.Name)
+	return network.Listener{
+		Name: l.Name, Address: l.Address(), Scope: scope, Protected: err == nil && protocol != config.Plaintext,
+		Dedicated: l.Name == n.config.InterBrokerListener() && len(n.config.ClientListeners()) > 1,
+	}
+}
+
+// openDirectories locks the data directories, then formats those that are new.
+func (n *Node) openDirectories() error {
+	dirs, err := log.OpenDirs(log.DirsOptions{
+		FS: n.fs, Paths: n.config.LogDirs(), RecoveryThreads: n.config.Int("num.recovery.threads.per.data.dir"), Logger: n.logger,
+		OnEvent:      func(e log.Event) { n.replicaEvents().LogEvent(e) },
+		OnOffline:    func(dir string, cause error) { n.directoryOffline(dir, cause) },
+		Failed:       n.plan.Failed,
+		MaxOpenFiles: maxOpenFiles(n.config.Int("log.max.open.files"), handleLimit()),
+		Limits:       diskspace.Limits{Soft: n.config.Long("log.dir.soft.limit.bytes"), Reserve: n.config.Long("log.dir.reserve.bytes")},
+	})
+	if err != nil {
+		n.plan.RemoveMissing(n.fs)
+		return err
+	}
+	n.dirs = dirs
+	n.plan.Exclude(dirs.Offline())
+	n.onStop(func() {
+		// A node that did not get as far as to register has changed nothing: the last clean stop is still that.
+		if err := dirs.Close(context.Background(), n.cleanBrokerEpoch()); err != nil {
+			n.logger.Warn("log directories were not closed cleanly", "cause", err)
+		}
+	})
+	var format func(string, kafka.UUID) error
+	if n.config.HasRole("controller") {
+		format = n.formatQuorum
+	}
+	fresh := n.plan.FormatsQuorum()
+	if err := n.plan.Apply(n.fs, format); err != nil {
+		n.plan.Undo(n.fs)
+		dirs.Abandon()
+		n.plan.RemoveMissing(n.fs)
+		return err
+	}
+	if fresh {
+		n.logger.Info("formatted", "cluster", n.plan.ClusterID, "node", n.id, "metadata_dir", n.plan.MetadataDir)
+	}
+	return nil
+}
+
+// cleanBrokerEpoch is the broker epoch of the last run if that was stopped cleanly, else -1.
+func (n *Node) cleanBrokerEpoch() int64 {
+	if epoch, ok := n.dirs.CleanBrokerEpoch(); ok {
+		return epoch
+	}
+	return -1
+}
+
+// bound returns a listener as it is advertised: with the bound port for port 0, and the host name for a wildcard.
+func (n *Node) bound(l config.Listener) config.Listener {
+	if l.Port == 0 && n.server != nil {
+		if addr, ok := n.server.Addr(l.Name).(*net.TCPAddr); ok {
+			l.Port = uint16(addr.Port)
+		}
+	}
+	if l.Wildcard() {
+		l.Host = hostName()
+	}
+	return l
+}
+
+// ownBroker is the id of the broker in this process, -1 for none.
+func (n *Node) ownBroker() int32 {
+	if n.config.HasRole("broker") {
+		return n.id
+	}
+	return -1
+}
+
+func (n *Node) fail(err error) {
+	select {
+	case n.failed <- err:
+	default:
+	}
+}
+
+// features are what ApiVersions shows.
+func (n *Node) features() network.Features {
+	var shown network.Features
+	for _, f := range metadata.SupportedFeatures() {
+		supported := kmsg.NewApiVersionsResponseSupportedFeature()
+		supported.Name, supported.MinVersion, supported.MaxVersion = f.Name, f.Min, f.Max
+		shown.Supported = append(shown.Supported, supported)
+	}
+	image := metadata.EmptyImage()
+	if newest := n.image.Load(); newest != nil {
+		image = (*newest)()
+		if n.host != nil && n.host.KRaftVersion() > image.Feature(metadata.FeatureKRaftVersion) { // set by a control record
+			finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
+			finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = metadata.FeatureKRaftVersion, n.host.KRaftVersion(), n.host.KRaftVersion()
+			shown.Finalized = append(shown.Finalized, finalized)
+		}
+	}
+	shown.FinalizedEpoch = image.Offset()
+	for name, level := range image.Features().All() {
+		finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
+		finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = name, level, level
+		shown.Finalized = append(shown.Finalized, finalized)
+	}
+	return shown
+}
+
+// Ready waits until clients may come, then lets them through.
+func (n *Node) Ready(ctx context.Context) error {
+	if n.broker == nil {
+		if err := n.host.WaitLed(ctx); err != nil {
+			return err
+		}
+		n.readiness.Met(readyStarted)
+		return nil
+	}
+	if err := n.awaitQuorum(ctx); err != nil {
+		return err
+	}
+	if err := n.broker.Ready(ctx); err != nil {
+		return err
+	}
+	n.brokerAPI.Open(server.Node{
+		ID: n.id, ClusterID: n.plan.ClusterID, Config: n.config, Broker: n.broker, Replicas: n.replicas, Groups: n.groups, Txns: n.txns, Txn: n.txnChannel,
+		Ledger: n.ledger, Logger: n.logger, LogLevel: n.opts.LogLevel, SessionMemory: int(n.memory().sessions),
+	})
+	if n.config.Bool("ledger.topic.enable") {
+		n.startLedgerWriter()
+	}
+	n.readiness.Met(readyStarted)
+	return nil
+}
+
+// Stop hands leaderships over, which needs the quorum, then takes everything down:
+// what began last ends first. Clients that still ask meanwhile are told to look
+// elsewhere; their connections end last.
+func (n *Node) Stop() {
+	n.readiness.NotMet(readyStarted, "is over: the node is stopping")
+	if n.stopLedgerWriter != nil {
+		n.stopLedgerWriter() // while the topic still has a leader
+	}
+	if n.broker != nil && n.config.Bool("controlled.shutdown.enable") {
+		if err := n.broker.ControlledShutdown(context.Background()); err != nil {
+			n.logger.Warn("stopping without the controller's consent", "cause", err)
+		}
+	}
+	n.Kill()
+}
+
+func (n *Node) replicaEvents() *replica.Events { return &n.events }
+
+// directoryOffline is told by the log directories, directoryFailed by the replicas:
+// either way the partitions in it stop, and the controller is told.
+func (n *Node) directoryOffline(dir string, cause error) {
+	if n.replicas != nil {
+		n.replicas.DirectoryOffline(dir, cause)
+	}
+}
+
+func (n *Node) directoryFailed(dir string, cause error) {
+	n.logger.Error("log directory failed", "dir", dir, "cause", cause)
+	if len(n.dirs.Online()) == 0 || dir == n.plan.MetadataDir {
+		n.readiness.NotMet(readyMetadata, "has failed")
+		n.fail(fmt.Errorf("log directory %s failed: %w", dir, cause))
+		return
+	}
+	var offline [][16]byte
+	for _, path := range n.dirs.Offline() {
+		if id, known := n.plan.IDs[path]; known {
+			offline = append(offline, id)
+		}
+	}
+	if n.broker != nil {
+		n.broker.SetOfflineDirs(offline)
+	}
+}
+
+// writeTimeout is how long a client may take nothing of an answer: 30 seconds, or less where a connection may not be
+// idle for as long.
+func writeTimeout(idle time.Duration) time.Duration {
+	if idle <= 0 {
+		return 0 // the server's own
+	}
+	return min(idle, 30*time.Second)
+}
+
+// zeroAsDisabled turns a configured zero into "none": parts take zero for their default.
+func zeroAsDisabled[T int | time.Duration](n T) T {
+	if n == 0 {
+		return -1
+	}
+	return n
+}
+
+// Wait returns the error after which the process would end, or, when ctx ends first, nil.
+func (n *Node) Wait(ctx context.Context) error {
+	var failed <-chan error
+	if n.broker != nil {
+		failed = n.broker.Failed()
+	}
+	select {
+	case err := <-n.failed:
+		return err
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+		return nil
+	}
+}

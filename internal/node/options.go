@@ -1,0 +1,56 @@
+package node
+
+import (
+	"log/slog"
+	"math"
+	"net"
+	"time"
+
+	"github.com/stelelog/stele/internal/replica"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/vfs"
+	"github.com/stelelog/stele/internal/wire"
+)
+
+// Options are the dependencies of a node that are not settings. The zero value runs it on this machine's disks and
+// network, and leaves the Go runtime alone.
+type Options struct {
+	// LogLevel is the logger's level, which IncrementalAlterConfigs can change. If nil, the level is fixed.
+	LogLevel *slog.LevelVar
+	// Authorizer is consulted by every API. If nil, everything is allowed.
+	Authorizer security.Authorizer
+	// MemoryLimit is the memory, in bytes, from which the default budgets are derived. 0 means no limit.
+	MemoryLimit int64
+	// CollectGarbage allows the node to force a garbage collection. Set it only if the node owns the process.
+	CollectGarbage bool
+
+	// The simulator replaces the remaining fields.
+
+	FS     vfs.FS
+	Listen func(network, address string) (net.Listener, error)
+	Dial   wire.DialFunc    // to controllers and to other brokers
+	Now    func() time.Time // the clock of replicas, coordinators and the controller; nil: time.Now
+	// Leader may stand between a follower and the broker with that id, from which it copies.
+	Leader func(id int32, l replica.Leader) replica.Leader
+	// Follow hears what followers make of their leaders' answers; see replica.Options.
+	Follow func(replica.FollowEvent)
+}
+
+func (o Options) withDefaults() Options {
+	if o.MemoryLimit == 0 {
+		o.MemoryLimit = math.MaxInt64
+	}
+	if o.FS == nil {
+		o.FS = vfs.OS()
+	}
+	if o.Listen == nil {
+		o.Listen = net.Listen
+	}
+	if o.Dial == nil {
+		o.Dial = (&net.Dialer{}).DialContext
+	}
+	if o.Leader == nil {
+		o.Leader = func(_ int32, l replica.Leader) replica.Leader { return l }
+	}
+	return o
+}

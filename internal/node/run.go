@@ -1,0 +1,99 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"strconv"
+	"time"
+
+	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/ledger"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// Run starts a node and serves until ctx is done, then shuts it down and returns nil. It returns an error if the node
+// cannot start or fails.
+func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Options) error {
+	started := time.Now()
+	n, err := Start(ctx, c, logger, opts)
+	if err != nil && ctx.Err() != nil {
+		return nil // stopped while starting
+	}
+	if err != nil {
+		return err
+	}
+	if err := n.Ready(ctx); err != nil {
+		n.Kill()
+		if ctx.Err() != nil {
+			return nil // stopped while starting
+		}
+		return err
+	}
+	n.logListeners()
+	n.warnOfOverriddenSettings()
+
+	failed := make(<-chan error)
+	if n.broker != nil {
+		failed = n.broker.Failed()
+	}
+	for joined := n.joined; ; joined = nil {
+		select {
+		case <-joined:
+			took := time.Since(started).Round(time.Millisecond)
+			logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", took.String())
+			continue
+		case <-ctx.Done():
+			logger.Info("stopping")
+			n.Stop()
+			logger.Info("stopped")
+			return nil
+		case err = <-n.failed:
+		case err = <-failed:
+		}
+		n.Kill()
+		return err
+	}
+}
+
+// logListeners says what each listener tells clients, and tries whether that is true from
+// here: an advertised address that cannot be reached is the commonest trouble there is.
+func (n *Node) logListeners() {
+	for _, endpoint := range n.advertised() {
+		addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
+		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "clients_are_told", addr)
+		conn, err := net.DialTimeout("tcp", addr, time.Second)
+		if err != nil {
+			ledger.Record(n.logger, ledger.Entry{
+				Reason: ledger.ListenerUnreachable, Cause: err.Error(),
+				Info: ledger.BrokerInfo{Broker: n.id, Listener: endpoint.Name, Address: addr},
+			})
+			continue
+		}
+		conn.Close()
+	}
+	if addr := n.HTTPAddr(); addr != nil {
+		n.logger.Info("http", "bound", addr.String(), "paths", "/readyz /livez /metrics /debug/pprof/")
+	}
+	for _, l := range n.config.ControllerListeners() {
+		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))
+	}
+}
+
+// warnOfOverriddenSettings names the settings that the node was started with and that have no effect, because the cluster
+// holds another value. A cluster holds min.insync.replicas from its first start on (KIP-966), without anybody setting it.
+func (n *Node) warnOfOverriddenSettings() {
+	if n.broker == nil {
+		return
+	}
+	cluster, ok := n.broker.Image().ConfigResources().Get(metadata.ConfigResource{Type: metadata.ResourceBroker})
+	if !ok {
+		return
+	}
+	for name, value := range cluster.All() {
+		if given, ok := n.config.Given(name); ok && given != value {
+			n.logger.Warn("setting has no effect: the cluster-wide value goes before it", "name", name, "change_it_with", "stele config set --all-brokers "+name+"=VALUE")
+		}
+	}
+}

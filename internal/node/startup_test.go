@@ -1,0 +1,40 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"testing"
+
+	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
+)
+
+// Clients that come while a node starts are told its API versions at any moment of it: the listeners are there
+// before the parts behind them. Meant for the race detector.
+func TestClientsDuringStart(t *testing.T) {
+	t.Parallel()
+	addr := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
+	ctx, cancel := context.WithCancel(t.Context())
+	requested := make(chan int)
+	go func() {
+		n := 0
+		for ctx.Err() == nil {
+			if conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, addr, wire.DialOptions{}); err == nil {
+				conn.Close()
+				n++
+			}
+		}
+		requested <- n
+	}()
+	n, err := startFor(t.Context(), t.TempDir(), "listeners=PLAINTEXT://"+addr+",CONTROLLER://127.0.0.1:0", "http.listen=")
+	cancel()
+	count := <-requested
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Stop()
+	if count == 0 {
+		t.Error("no client was answered during the start")
+	}
+}
