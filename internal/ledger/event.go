@@ -13,31 +13,31 @@ import (
 	"time"
 )
 
-// Topic is the internal topic in which brokers retain their events, one JSON object a record. The only events
-// about it are what clients do to it: any other could come from writing events.
+// Topic is the internal topic that stores events, one JSON object per record. Only administrative and configuration
+// events are recorded about this topic itself, to avoid a feedback loop.
 const Topic = "__stele_events"
 
-// Kind says what sort of thing happened.
+// Kind is the category of an event.
 type Kind string
 
 // The kinds of event.
 const (
 	Election        Kind = "election"          // a partition has a new leader or leader epoch, or lost its leader
-	UncleanElection Kind = "unclean-election"  // its new leader was not in sync
-	ISRChange       Kind = "isr"               // its in-sync replicas changed
-	Truncation      Kind = "truncation"        // the end of a replica's log moved back
-	LogStart        Kind = "log-start"         // the start of a replica's log moved up
+	UncleanElection Kind = "unclean-election"  // a replica outside the ISR became leader
+	ISRChange       Kind = "isr"               // a partition's ISR changed
+	Truncation      Kind = "truncation"        // a replica's log was truncated
+	LogStart        Kind = "log-start"         // a replica's log start offset advanced
 	MemberJoined    Kind = "member-joined"     // a group has a new member
 	MemberLeft      Kind = "member-left"       // a member left its group or was removed
-	Rebalance       Kind = "rebalance"         // a group shared its partitions out again
-	OutOfRange      Kind = "out-of-range"      // a consumer asked for an offset that is not in the log
+	Rebalance       Kind = "rebalance"         // a group rebalanced
+	OutOfRange      Kind = "out-of-range"      // a consumer fetched an offset outside the log
 	EpochlessCommit Kind = "epochless-commit"  // an offset was committed without a leader epoch
-	CommitMovedBack Kind = "commit-moved-back" // an offset was committed below the one before
+	CommitMovedBack Kind = "commit-moved-back" // a committed offset decreased
 	OffsetRemoved   Kind = "offset-removed"    // a committed offset expired or was deleted
 	ConfigChange    Kind = "config"            // a setting was changed
-	Admin           Kind = "admin"             // somebody created or deleted a topic, deleted records, or moved leaders or replicas
-	BrokerChange    Kind = "broker"            // a broker was fenced or unfenced, or cannot be reached where it says
-	Disk            Kind = "disk"              // a log directory fills, has room again or failed, or a log is damaged
+	Admin           Kind = "admin"             // an administrative request changed a topic or partition
+	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
+	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
 )
 
 // Kinds lists all kinds.
@@ -48,18 +48,18 @@ func Kinds() []Kind {
 	}
 }
 
-// Event is one thing that happened. Its JSON form is what [Topic] holds: fields may be added, never changed.
+// Event is a recorded event. [Topic] stores its JSON form, so fields may be added but never changed.
 type Event struct {
 	Time time.Time `json:"time"` // by the clock of Node
-	Node int32     `json:"node"` // that recorded it
+	Node int32     `json:"node"` // id of the recording node
 	ID
 	Kind    Kind   `json:"kind"`
 	Reason  Reason `json:"reason,omitempty"`  // empty in an overflow summary
-	Warning bool   `json:"warning,omitempty"` // something was lost, or is about to be
+	Warning bool   `json:"warning,omitempty"` // data was lost or is at risk
 	Message string `json:"message"`
 
 	Topic     string `json:"topic,omitempty"`
-	Partition int32  `json:"partition"` // -1: it is about none
+	Partition int32  `json:"partition"` // -1 if not about one partition
 	Group     string `json:"group,omitempty"`
 
 	Cause string `json:"cause,omitempty"`
@@ -67,21 +67,21 @@ type Event struct {
 	Cost  Cost   `json:"cost,omitzero"`
 	// Details are the fields of the payload as text; see Decode.
 	Details map[string]string `json:"details,omitempty"`
-	// Coalesced, unless 0, says that this event stands for so many that were not kept one by one.
+	// Coalesced is the number of events that this event summarizes, or 0 for a single event.
 	Coalesced int64 `json:"coalesced,omitempty"`
 }
 
-// ID tells an event from all others, whether it is read from a ring or from the topic.
+// ID uniquely identifies an event, in memory and in the topic.
 type ID struct {
-	Incarnation string `json:"incarnation"` // of the node's process
-	Sequence    int64  `json:"sequence"`    // from 1 on
+	Incarnation string `json:"incarnation"` // identifies the node's process
+	Sequence    int64  `json:"sequence"`    // starts at 1
 }
 
-// Cost is what an event took. Zero values mean nothing, or not known.
+// Cost is the impact of an event. A zero field means none or unknown.
 type Cost struct {
-	Records   int64 `json:"records,omitempty"`   // offsets that were removed, skipped or will be read again
-	Bytes     int64 `json:"bytes,omitempty"`     // removed
-	StalledMs int64 `json:"stalledMs,omitempty"` // how long the partitions concerned were not consumed, at most
+	Records   int64 `json:"records,omitempty"`   // offsets removed, skipped or read again
+	Bytes     int64 `json:"bytes,omitempty"`     // bytes removed
+	StalledMs int64 `json:"stalledMs,omitempty"` // upper bound of the pause in consumption
 }
 
 func (c Cost) String() string {
@@ -100,18 +100,18 @@ func (c Cost) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// Client names a client as an actor. A Fetch does not say which group it is for, so this text is all that ties it to a
-// member. host may have Java's leading slash. A long id is cut so that the host fits into an event.
+// Client formats a client as an event actor. Fetch requests carry no group id, so this text is the only link between a
+// fetch and a group member. host may have Java's leading slash. A long id is truncated.
 func Client(id, host string) string {
 	return fmt.Sprintf("client %s at %s", clipTo(id, maxText-64), strings.TrimPrefix(host, "/"))
 }
 
-// maxText bounds each text of an event, in bytes: clients choose many of them.
+// maxText limits each string in an event, in bytes, because clients control many of them.
 const maxText = 320
 
 func clip(text string) string { return clipTo(text, maxText) }
 
-// clipTo bounds a text, and copies it so that it keeps no request alive.
+// clipTo truncates text to size bytes and copies it, so that it does not retain a request buffer.
 func clipTo(text string, size int) string {
 	if len(text) > size {
 		return strings.ToValidUTF8(text[:size], "") + "..."

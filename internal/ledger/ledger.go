@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// Each kind has bounds of its own, so that a client in a loop cannot push an election out.
+// Limits apply per kind, so that a misbehaving client cannot evict election events.
 const (
-	ringSize  = 1024 // newest events that are kept
+	ringSize  = 1024 // events retained in memory
 	window    = time.Minute
-	perWindow = 500 // events that are kept one by one in a window; the rest is summed up in one
+	perWindow = 500 // events stored individually per window; the rest are summarized
 )
 
 // Ledger holds the newest events of one node. It is safe for concurrent use.
@@ -22,30 +22,30 @@ type Ledger struct {
 
 	mu       sync.Mutex // never held across IO
 	rings    map[Kind]*ring
-	sequence int64 // of the newest event
+	sequence int64 // sequence number of the newest event
 	retained int64 // events up to this sequence are in the topic
 	lost     int64
 }
 
-// ring is the events of one kind.
+// ring is a ring buffer of the events of one kind.
 type ring struct {
-	events []*Event // never changed once they are here
-	oldest int      // index, once it is full
+	events []*Event // immutable once stored
+	oldest int      // index of the oldest event
 	total  int64
 
-	opened  time.Time // when the window began
-	kept    int
-	repeats map[subject]*Event // the last repeat of each subject that was kept in this window; nil for none yet
-	storm   Event              // sums up what was over perWindow
+	opened   time.Time // when the window began
+	kept     int
+	repeats  map[subject]*Event // latest repeat in this window; nil if seen only once
+	overflow Event              // summary of the events above perWindow
 }
 
-// subject is what makes an event the repeat of another.
+// subject is the key by which repeated events are coalesced.
 type subject struct {
 	topic, actor, cause string
 	partition           int32
 }
 
-// New makes the empty ledger of a node's process.
+// New returns an empty ledger. incarnation must differ for each process start.
 func New(node int32, incarnation string) *Ledger {
 	l := &Ledger{node: node, incarnation: incarnation, rings: map[Kind]*ring{}}
 	for _, kind := range Kinds() {
@@ -54,7 +54,7 @@ func New(node int32, incarnation string) *Ledger {
 	return l
 }
 
-// record counts an event and keeps it, or coalesces it with others: then it reports true.
+// record counts and stores an event, and reports whether it was coalesced with others.
 func (l *Ledger) record(e Event) (coalesced bool) {
 	if e.Topic == Topic && e.Kind != Admin && e.Kind != ConfigChange {
 		return false
@@ -77,15 +77,15 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 	}
 	if r.kept == perWindow {
 		l.lost++
-		sum := r.storm.Cost
-		r.storm = Event{
-			Time: e.Time, Kind: e.Kind, Warning: e.Warning || r.storm.Warning, Partition: -1, Coalesced: r.storm.Coalesced + 1,
+		sum := r.overflow.Cost
+		r.overflow = Event{
+			Time: e.Time, Kind: e.Kind, Warning: e.Warning || r.overflow.Warning, Partition: -1, Coalesced: r.overflow.Coalesced + 1,
 			Message: "more events of this kind", Cause: "too many in one minute to keep each",
 			Cost: Cost{sum.Records + e.Cost.Records, sum.Bytes + e.Cost.Bytes, max(sum.StalledMs, e.Cost.StalledMs)},
 		}
 		return true
 	}
-	if e.Kind == OutOfRange { // the one kind that changes nothing, so that it can happen again and be the same
+	if e.Kind == OutOfRange { // the only kind that can repeat without a state change
 		r.repeats[about] = nil
 	}
 	r.kept++
@@ -93,7 +93,7 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 	return false
 }
 
-// closeWindow keeps what a window has coalesced, if it is over (or the clock was set back by as much).
+// closeWindow stores the coalesced events if the window has elapsed, or the clock moved back by a full window.
 func (l *Ledger) closeWindow(r *ring, now time.Time) {
 	if now.Sub(r.opened).Abs() < window {
 		return
@@ -103,11 +103,11 @@ func (l *Ledger) closeWindow(r *ring, now time.Time) {
 			l.keep(r, *last)
 		}
 	}
-	if r.storm.Coalesced > 0 {
-		l.keep(r, r.storm)
+	if r.overflow.Coalesced > 0 {
+		l.keep(r, r.overflow)
 	}
 	clear(r.repeats)
-	r.kept, r.storm = 0, Event{}
+	r.kept, r.overflow = 0, Event{}
 }
 
 func (l *Ledger) keep(r *ring, e Event) {
@@ -126,15 +126,16 @@ func (l *Ledger) keep(r *ring, e Event) {
 	r.events[r.oldest], r.oldest = &e, (r.oldest+1)%ringSize
 }
 
-// Page is a stretch of one node's events, oldest first. They must not be changed.
+// Page is a range of one node's events, oldest first. The events must not be modified.
 type Page struct {
 	Events []*Event `json:"events"`
-	Last   ID       `json:"last"` // where to read on
-	More   bool     `json:"more"` // there are newer ones already
+	Last   ID       `json:"last"` // position for the next Read
+	More   bool     `json:"more"` // newer events exist
 	Lost   int64    `json:"lost"` // see Ledger.Counts
 }
 
-// Read returns at most limit events that came after one. An id of another process, or none, reads from the oldest.
+// Read returns up to limit events that follow after. A zero ID, or one from another incarnation, starts at the oldest
+// event.
 func (l *Ledger) Read(now time.Time, after ID, limit int) Page {
 	if after.Incarnation != l.incarnation {
 		after = ID{Incarnation: l.incarnation}
@@ -163,15 +164,15 @@ func (l *Ledger) Read(now time.Time, after ID, limit int) Page {
 	return page
 }
 
-// Retained says that the events up to one are in the topic: it is no loss when they leave their ring.
+// Retained marks the events up to last as written to the topic, so that their eviction does not count as a loss.
 func (l *Ledger) Retained(last ID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.retained = last.Sequence
 }
 
-// Counts returns how many events of each kind there were since the start, and how many are lost: summed up in a storm,
-// or pushed out of their ring before they were in the topic.
+// Counts returns the number of events of each kind since startup, and the number lost to overflow or evicted before
+// they were written to the topic.
 func (l *Ledger) Counts() (byKind map[Kind]int64, lost int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -101,8 +101,8 @@ func (c *conn) checkPeer() error {
 }
 
 // Hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
-// request can wait for anything. If the memory is needed for other requests, a long poll's context ends, and another
-// txnClient request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
+// request can wait for anything. If other requests need the memory, a long poll's context is cancelled, and any other
+// client request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
 func (r *Request) Hold(n int64, longPoll bool) error {
 	c := r.conn
 	if r.FromBroker() {

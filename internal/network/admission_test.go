@@ -156,7 +156,7 @@ func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
 func TestAmplifiedResponseIsBounded(t *testing.T) {
 	t.Parallel()
 	name := strings.Repeat("n", 30_000)
-	s, addr := start(t, Options{Handlers: []Handler{describing(metadataHandler(func(r *Request) Response {
+	s, addr := start(t, Options{Handlers: []Handler{boundResponse(metadataHandler(func(r *Request) Response {
 		resp := kmsg.NewPtrMetadataResponse()
 		for range r.Msg.(*kmsg.MetadataRequest).Topics {
 			topic := kmsg.MetadataResponseTopic{Topic: &name}

@@ -11,21 +11,19 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// ApiVersions (18), versions 0 to 5: which APIs, versions and features there are.
+// ApiVersions (key 18) reports the supported APIs, versions and features. It needs no authentication or ACL.
 //
-// 1 throttle time; 3 flexible, client software name and version (KIP-511), features; 4 shows features
-// whose lowest version is 0; 5 names the cluster and node that the client believes it has reached
-// (KIP-1242). It is answered on every listener and before authentication, so nothing is asked of the
-// authorizer. An unknown version is answered in the layout of version 0 with our range for this API.
+// v3 adds the client software (KIP-511) and features, v4 features with minimum version 0, and v5 the cluster and node
+// that the client expects (KIP-1242). An unknown version gets a v0 response with the supported range.
 
-// Features are the cluster's feature levels as ApiVersions shows them.
+// Features holds the feature levels that ApiVersions reports (KIP-584).
 type Features struct {
 	Supported      []kmsg.ApiVersionsResponseSupportedFeature
 	Finalized      []kmsg.ApiVersionsResponseFinalizedFeature
-	FinalizedEpoch int64 // -1: not known
+	FinalizedEpoch int64 // -1 if unknown
 }
 
-var softwareWord = regexp.MustCompile(`^[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?$`)
+var softwarePattern = regexp.MustCompile(`^[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?$`)
 
 func (s *Server) apiVersions() Handler {
 	return Handler{Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController, Handle: s.handleApiVersions}
@@ -35,7 +33,7 @@ func (s *Server) handleApiVersions(r *Request) Response {
 	req := r.Msg.(*kmsg.ApiVersionsRequest)
 	resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
 	if r.Version >= 3 {
-		if !softwareWord.MatchString(req.ClientSoftwareName) || !softwareWord.MatchString(req.ClientSoftwareVersion) {
+		if !softwarePattern.MatchString(req.ClientSoftwareName) || !softwarePattern.MatchString(req.ClientSoftwareVersion) {
 			resp.ErrorCode = kerr.InvalidRequest.Code
 			return Reply(resp)
 		}
@@ -45,7 +43,7 @@ func (s *Server) handleApiVersions(r *Request) Response {
 		r.conn.broker = wire.ClaimedBroker(req)
 		s.metrics.clientSoftware(req.ClientSoftwareName, req.ClientSoftwareVersion)
 	} else if r.conn.software == "" {
-		s.metrics.clientSoftware("unknown", "unknown") // older clients do not say
+		s.metrics.clientSoftware("unknown", "unknown") // not sent before v3
 	}
 	if r.Version >= 5 {
 		if code := s.checkDestination(req, r.Scope); code != 0 {
@@ -57,7 +55,7 @@ func (s *Server) handleApiVersions(r *Request) Response {
 	if r.Version >= 3 {
 		f := s.opts.Features()
 		for _, feature := range f.Supported {
-			// Clients that speak at most version 3 take a lowest version of 0 for malformed.
+			// Clients up to v3 treat a minimum version of 0 as malformed.
 			if feature.MinVersion > 0 || r.Version >= 4 {
 				resp.SupportedFeatures = append(resp.SupportedFeatures, feature)
 			}
@@ -68,8 +66,8 @@ func (s *Server) handleApiVersions(r *Request) Response {
 	return Reply(resp)
 }
 
-// checkDestination returns the error for a client that is looking for another cluster or node, 0 for none.
-// A controller's listener looks only at whether both are given: its clients know it by voter id.
+// checkDestination returns an error code if the client expects another cluster or node, and 0 otherwise. A controller
+// listener only checks that both ids or neither are set.
 func (s *Server) checkDestination(req *kmsg.ApiVersionsRequest, scope wire.Scope) int16 {
 	if req.ClusterID == nil && req.NodeID == -1 {
 		return 0
@@ -83,7 +81,7 @@ func (s *Server) checkDestination(req *kmsg.ApiVersionsRequest, scope wire.Scope
 	return 0
 }
 
-// ranges lists what the handlers serve, in the order of keys.
+// ranges returns the advertised version ranges, sorted by API key.
 func (h handlers) ranges() []kmsg.ApiVersionsResponseApiKey {
 	out := make([]kmsg.ApiVersionsResponseApiKey, 0, len(h))
 	for key, handler := range h {
@@ -99,7 +97,7 @@ func (h handlers) ranges() []kmsg.ApiVersionsResponseApiKey {
 	return out
 }
 
-// unsupportedApiVersions is the answer to a version of ApiVersions that we do not know.
+// unsupportedApiVersions returns the response to an unsupported version of ApiVersions.
 func unsupportedApiVersions(h handlers) *kmsg.ApiVersionsResponse {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.ErrorCode = kerr.UnsupportedVersion.Code

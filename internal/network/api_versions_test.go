@@ -73,7 +73,7 @@ func TestApiVersionsAnswersAsKafka(t *testing.T) {
 				change(req)
 			}
 			c.send(frame(req, 1))
-			_, rest := c.answer()
+			_, rest := c.response()
 			got := append([]byte{0, 0, 0, 1}, rest...)
 			want := recorded(t, "ApiVersions-"+name+"-"+recording)
 			if !bytes.Equal(withoutEpoch(t, got, version), withoutEpoch(t, want, version)) {

@@ -15,17 +15,15 @@ import (
 )
 
 const (
-	// peekBytes is what is looked at before a request is let in: frame size, API key, version,
-	// correlation id.
+	// peekBytes is the prefix read before admission: frame size, API key, version and correlation id.
 	peekBytes = wire.FrameSizeBytes + 8
-	// firstBytes must have come before a large request may hold memory: a claim alone gets none.
+	// firstBytes must arrive before a large request is granted memory, so a size prefix alone reserves nothing.
 	firstBytes = 4096
-	// halfCloseGrace is how long a client that has closed its sending side is still answered.
+	// halfCloseGrace is how long responses are still sent after the client has closed its sending side.
 	halfCloseGrace = 5 * time.Second
-	// deadlineSlack is how much earlier than meant a deadline may strike, as a part of it: to set one anew for every
-	// request costs more than to let it stand for some.
+	// A deadline may expire early by 1/deadlineSlack of its timeout. This avoids resetting it for every request.
 	deadlineSlack = 8
-	// peerCheck is how often a connection that is not being read is looked at for a reset.
+	// peerCheck is how often a connection that is not being read is checked for a reset.
 	peerCheck = 500 * time.Millisecond
 )
 
@@ -36,11 +34,12 @@ var (
 	errShutdown   = errors.New("server is shutting down")
 )
 
-// conn is one connection. Its reader lets requests in, appends Produce requests, and passes all on, in
-// order, to its answerer, which runs the others and writes the answers. A request that is not Produce is
-// let in only when nothing is in flight, so the two never run handlers at once except for Produce behind
-// Produce. A Produce request that has nothing to wait for, with none before it on its way, the reader answers
-// itself. A waiting request is left in the socket: it holds no memory.
+// conn is one client connection, served by two goroutines. The reader admits and decodes requests, runs Produce
+// handlers, and queues requests in order. The responder runs all other handlers and writes the responses.
+//
+// Only consecutive Produce requests overlap; any other request is admitted when nothing is in flight. The reader
+// responds directly to a Produce that completes at once with no request ahead of it. A request that waits for admission
+// stays in the socket and holds no memory.
 type conn struct {
 	srv    *Server
 	ln     *listener
@@ -49,31 +48,31 @@ type conn struct {
 	ip     net.IP
 	id     uint64
 	r      *bufio.Reader
-	names  wire.Names // the reader's
+	names  wire.Names // used by the reader only
 
-	readUntil  time.Time // the read deadline, as the reader has set it
-	writeUntil time.Time // the write deadline, of whoever writes
+	readUntil  time.Time // current read deadline; reader only
+	writeUntil time.Time // current write deadline
 
-	software, softwareVersion string               // set by the answerer in ApiVersions, when nothing else is in flight
-	broker                    *wire.BrokerIdentity // set in the same way; unverified
+	software, softwareVersion string               // set by ApiVersions, which never overlaps other requests
+	broker                    *wire.BrokerIdentity // set by ApiVersions; unverified
 
 	allowanceUsed           atomic.Int64 // bytes of requestAllowance
 	bytesRead, bytesWritten atomic.Int64 // for enforceRate
 
-	ctx      context.Context // ends when the connection is dead
+	ctx      context.Context // cancelled when the connection closes
 	kill     context.CancelCauseFunc
-	handling context.Context // ends with ctx, and when the server drains
+	handling context.Context // cancelled with ctx, or at shutdown
 	drain    context.CancelCauseFunc
 
 	queue chan *Request
-	out   []byte // answers that the reader has not written yet
+	out   []byte // responses buffered by the reader
 
-	mu        sync.Mutex // guards the fields below; never held over IO
-	inFlight  int
-	held      int // bytes of bodies not yet released
-	onlyWrite bool
-	muteUntil time.Time
-	progress  chan struct{} // one token after each change of the above
+	mu          sync.Mutex // guards the fields below; never held over IO
+	inFlight    int
+	held        int // bytes of bodies not yet released
+	onlyProduce bool
+	muteUntil   time.Time
+	progress    chan struct{} // signalled when the fields above change
 }
 
 func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
@@ -88,12 +87,12 @@ func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
 	return c
 }
 
-// serve runs the connection to its end and returns when both of its goroutines are done.
+// serve runs the connection until it closes and both of its goroutines have exited.
 func (c *conn) serve() {
-	// Whatever kills the connection also wakes whoever is inside a read or a write.
+	// Closing the socket interrupts blocked reads and writes.
 	stop := context.AfterFunc(c.ctx, func() { _ = c.nc.Close() })
-	var answerer sync.WaitGroup
-	answerer.Go(c.answer)
+	var responder sync.WaitGroup
+	responder.Go(c.respond)
 	why := c.read()
 	if err := c.flush(); err != nil {
 		why = err
@@ -101,35 +100,35 @@ func (c *conn) serve() {
 	close(c.queue)
 	if errors.Is(why, errPeerClosed) {
 		timer := time.AfterFunc(halfCloseGrace, func() { c.kill(errPeerClosed) })
-		answerer.Wait()
+		responder.Wait()
 		timer.Stop()
 	} else {
 		c.endQueued(why)
 	}
-	answerer.Wait()
+	responder.Wait()
 	if cause := context.Cause(c.ctx); cause != nil {
 		why = cause
 	}
 	stop()
 	c.kill(why)
-	_ = c.nc.Close() // nothing more is to be written; a failed close loses nothing
-	c.srv.tellConn(logLevel(why), "connection closed", "client", c.remote, "listener", c.ln.name, "cause", why)
+	_ = c.nc.Close() // all writes are done, so an error loses nothing
+	c.srv.logConnection(logLevel(why), "connection closed", "client", c.remote, "listener", c.ln.name, "cause", why)
 }
 
-// endQueued ends the connection at once when the peer is gone; when the reader stopped because of what
-// the peer sent, or to shut down, earlier requests are answered, parked ones without more waiting.
-func (c *conn) endQueued(why error) {
+// endQueued closes the connection at once if the peer is gone. After a bad request or at shutdown, it wakes waiting
+// requests instead, so that their responses are still sent.
+func (c *conn) endQueued(cause error) {
 	var opErr *net.OpError
-	if errors.As(why, &opErr) || errors.Is(why, errPeerReset) {
-		c.kill(why)
+	if errors.As(cause, &opErr) || errors.Is(cause, errPeerReset) {
+		c.kill(cause)
 	}
-	c.drain(why)
+	c.drain(cause)
 }
 
-// read lets requests in until the connection is to end, and says why.
+// read admits requests until the connection must close, and returns the reason.
 func (c *conn) read() error {
 	for {
-		if !c.smallProduceIsHere() {
+		if !c.produceBuffered() {
 			if err := c.flush(); err != nil {
 				return err
 			}
@@ -147,7 +146,7 @@ func (c *conn) read() error {
 		}
 		if key == wire.KeyProduce {
 			r.resp, r.ran = c.run(r), true
-			if c.answerHere(r) {
+			if c.respondInline(r) {
 				continue
 			}
 			if err := c.flush(); err != nil {
@@ -156,17 +155,17 @@ func (c *conn) read() error {
 			}
 		}
 		end := r.resp.closing
-		c.queue <- r // never full: await has counted; from here on r is the answerer's
+		c.queue <- r // never blocks: await limits requests in flight. The responder now owns r.
 		if key == wire.KeyProduce && end != nil {
 			return end
 		}
 	}
 }
 
-// answerHere answers a Produce request that needs not wait for anything, if no earlier one is on its way: then nobody
-// else writes. The answer is kept until flush, which comes before anything that may take time.
-func (c *conn) answerHere(r *Request) bool {
-	if !c.only() {
+// respondInline buffers the response to a completed Produce request and reports whether it did. It requires that no
+// earlier request is in flight, so the responder is not writing. The reader flushes before it blocks.
+func (c *conn) respondInline(r *Request) bool {
+	if !c.singleInFlight() {
 		return false
 	}
 	for r.resp.done != nil {
@@ -181,41 +180,41 @@ func (c *conn) answerHere(r *Request) bool {
 		return false
 	}
 	if r.resp.msg != nil {
-		c.out = appendAnswer(c.out, r, r.resp.msg)
+		c.out = appendResponse(c.out, r, r.resp.msg)
 	}
-	c.srv.metrics.answered(r)
+	c.srv.metrics.observe(r)
 	if r.resp.release != nil {
 		r.resp.release()
 	}
 	r.done()
-	c.left(0)
+	c.leave(0)
 	return true
 }
 
-// only says whether the request that the reader has let in is the only one on its way.
-func (c *conn) only() bool {
+// singleInFlight reports whether exactly one request is in flight.
+func (c *conn) singleInFlight() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.inFlight == 1
 }
 
-// maxUnwritten is how many bytes of answers the reader may keep.
+// maxUnwritten is the number of response bytes that the reader may buffer.
 const maxUnwritten = 16 << 10
 
-// smallProduceIsHere says whether a whole Produce request has been read already: its answer can leave together with
-// those before it.
-func (c *conn) smallProduceIsHere() bool {
+// produceBuffered reports whether a complete Produce request is in the read buffer, so that its response can share a
+// write with the previous ones.
+func (c *conn) produceBuffered() bool {
 	have := c.r.Buffered()
 	if have < peekBytes || len(c.out) >= maxUnwritten {
 		return false
 	}
-	head, _ := c.r.Peek(peekBytes) // it has so many
+	head, _ := c.r.Peek(peekBytes) // already buffered
 	size, err := wire.ParseFrameSize(head, c.srv.opts.MaxRequest)
 	key, _ := wire.PeekRequest(head[wire.FrameSizeBytes:])
 	return err == nil && key == wire.KeyProduce && have >= wire.FrameSizeBytes+size
 }
 
-// flush writes the answers that the reader has kept.
+// flush writes the responses buffered by the reader.
 func (c *conn) flush() error {
 	if len(c.out) == 0 || c.ctx.Err() != nil {
 		return nil
@@ -231,7 +230,7 @@ func (c *conn) flush() error {
 	return err
 }
 
-// next waits for a request and looks at its first bytes without taking them.
+// next waits for a request and returns its size and API key without consuming any bytes.
 func (c *conn) next() (size int, key int16, err error) {
 	now := time.Now()
 	idleSince := now
@@ -244,7 +243,7 @@ func (c *conn) next() (size int, key int16, err error) {
 		}
 		head, err := c.r.Peek(wire.FrameSizeBytes)
 		if err == nil {
-			// A size that nobody may send needs no more bytes to be refused.
+			// Reject an invalid size without waiting for more bytes.
 			if size, err = wire.ParseFrameSize(head, c.srv.opts.MaxRequest); err != nil {
 				return 0, 0, err
 			}
@@ -274,8 +273,8 @@ func (c *conn) next() (size int, key int16, err error) {
 	}
 }
 
-// readBy makes reads fail at about until, which is d from when waiting began, and says whether it had to set the
-// deadline for that.
+// readBy ensures that the read deadline is close to until, for a timeout of d. It reports whether it changed the
+// deadline.
 func (c *conn) readBy(now, until time.Time, d time.Duration) (set bool) {
 	if early := until.Sub(c.readUntil); early >= 0 && early <= d/deadlineSlack && c.readUntil.After(now) {
 		return false
@@ -291,7 +290,7 @@ func (c *conn) busy() bool {
 	return c.inFlight > 0
 }
 
-// await waits for the turn of the request that stands next in the socket.
+// await blocks until the next request in the socket may start.
 func (c *conn) await(produce bool) error {
 	var ticker *time.Ticker
 	for {
@@ -322,8 +321,7 @@ func (c *conn) await(produce bool) error {
 	}
 }
 
-// enter counts the request as in flight if it may start now; else it says how long the connection is
-// muted, if that is why.
+// enter counts a request as in flight if it may start now. Otherwise it returns the remaining throttle time, if any.
 func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -331,17 +329,17 @@ func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
 		return wait, false
 	}
 	if c.inFlight > 0 {
-		overlap := produce && (c.onlyWrite || mutantProduceOvertakes) && c.inFlight < c.srv.opts.MaxInFlight && c.held < c.srv.opts.MaxInFlightBytes
+		overlap := produce && (c.onlyProduce || mutantProduceOvertakes) && c.inFlight < c.srv.opts.MaxInFlight && c.held < c.srv.opts.MaxInFlightBytes
 		if !overlap {
 			return 0, false
 		}
 	}
 	c.inFlight++
-	c.onlyWrite = produce
+	c.onlyProduce = produce
 	return 0, true
 }
 
-func (c *conn) left(mute time.Duration) {
+func (c *conn) leave(mute time.Duration) {
 	c.mu.Lock()
 	c.inFlight--
 	if mute > 0 {
@@ -365,12 +363,12 @@ func (c *conn) wake() {
 	}
 }
 
-// answer runs and answers requests in order until the queue is closed. After a failed write, or when the
-// txnClient has gone, what is left is only let go.
-func (c *conn) answer() {
+// respond handles queued requests in order until the queue is closed. Once the connection has failed, it only releases
+// them.
+func (c *conn) respond() {
 	for r := range c.queue {
 		if c.ctx.Err() == nil {
-			if err := c.answerOne(r); err != nil {
+			if err := c.respondTo(r); err != nil {
 				c.kill(err)
 			}
 		} else if r.resp.release != nil {
@@ -378,15 +376,15 @@ func (c *conn) answer() {
 		}
 		mute := r.resp.mute
 		r.done()
-		c.left(mute)
+		c.leave(mute)
 	}
 }
 
-func (c *conn) answerOne(r *Request) error {
-	defer c.srv.metrics.answered(r)
+func (c *conn) respondTo(r *Request) error {
+	defer c.srv.metrics.observe(r)
 	if !r.ran {
 		if !c.ln.handlers.supports(r.Key, r.Version) {
-			// Only ApiVersions gets here: its answer says which versions there are.
+			// Only ApiVersions gets here; the response lists the supported versions.
 			r.resp = Reply(unsupportedApiVersions(c.ln.handlers))
 			return c.write(r)
 		}
@@ -406,7 +404,7 @@ func (c *conn) answerOne(r *Request) error {
 	return c.write(r)
 }
 
-// finished is what an answer has become now that nothing more is to be waited for.
+// finished returns the final response of a request whose Later channel has been closed.
 func (c *conn) finished(r *Request) Response {
 	next := c.finish(r, r.resp)
 	next.mute = max(next.mute, r.resp.mute)

@@ -89,8 +89,8 @@ func (c *rawClient) send(b []byte) {
 	}
 }
 
-// answer reads one answer and returns its correlation id and the rest.
-func (c *rawClient) answer() (int32, []byte) {
+// response reads one answer and returns its correlation id and the rest.
+func (c *rawClient) response() (int32, []byte) {
 	c.t.Helper()
 	f, err := wire.ReadFrame(c.r, 64<<20)
 	if err != nil {
@@ -101,7 +101,7 @@ func (c *rawClient) answer() (int32, []byte) {
 
 func (c *rawClient) wantAnswer(corr int32) []byte {
 	c.t.Helper()
-	got, body := c.answer()
+	got, body := c.response()
 	if got != corr {
 		c.t.Fatalf("answer %d came, want %d", got, corr)
 	}
@@ -620,8 +620,8 @@ func TestFetchFromFiles(t *testing.T) {
 			file = bytesFile{bytes.NewReader(content)}
 		}
 		out := wire.FetchResponsePartition{Range: wire.FileRange{File: file, Position: p.FetchOffset, Length: int(p.PartitionMaxBytes)}}
-		answer := wire.FetchResponse{Version: r.Version, Topics: []wire.FetchResponseTopic{{Topic: "t", Partitions: []wire.FetchResponsePartition{out, out}}}}
-		segs, err := answer.Append(r.CorrelationID)
+		response := wire.FetchResponse{Version: r.Version, Topics: []wire.FetchResponseTopic{{Topic: "t", Partitions: []wire.FetchResponsePartition{out, out}}}}
+		segs, err := response.Append(r.CorrelationID)
 		if err != nil {
 			return CloseConnection(err)
 		}

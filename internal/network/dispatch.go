@@ -19,22 +19,21 @@ import (
 type Handler struct {
 	Key    int16
 	Scopes wire.Scope
-	// MaxVersion, when above 0, advertises and serves fewer versions than the protocol table has.
+	// MaxVersion, if positive, lowers the highest version in package wire's table.
 	MaxVersion int16
 	// LargeResponse marks a read-only API whose response can be much larger than its request. Its handler may run more
 	// than once per request; see Request.Reserve.
 	LargeResponse bool
 	// ControlPlane gives the API, on controller listeners, memory that administrative requests cannot use.
 	ControlPlane bool
-	// Handle answers a request. For Produce it is called in the order of the requests of a connection
-	// and must not wait for replication (it returns Later); every other request is started only when all
-	// earlier ones of its connection have been answered, and may block until its context ends.
+	// Handle returns the response to a request. Produce handlers are called in connection order and must return Later
+	// instead of waiting for replication. Other handlers start after all earlier responses on the connection have been
+	// sent, and may block until the request's context ends.
 	Handle func(*Request) Response
 }
 
-// Request is one request and all that is known about who sent it. It and everything it holds is the
-// handler's until the answer is on its way: what is to outlive it must be copied, save the strings and,
-// of APIs decoded by kmsg, the byte slices.
+// Request is a decoded request and the identity of its sender. It is valid until the response is encoded. A handler
+// must copy any data that it retains, except strings and the byte slices in Msg.
 type Request struct {
 	Forwarded     bool // the request arrived in an Envelope (KIP-590)
 	Key, Version  int16
@@ -44,13 +43,13 @@ type Request struct {
 	Listener      string // name of the listener
 	Scope         wire.Scope
 	ClientAddr    net.IP
-	ConnID        uint64 // never used twice in the life of a process
-	// SoftwareName and SoftwareVersion are what the client said in ApiVersions; "" when it did not.
+	ConnID        uint64 // unique within the process
+	// SoftwareName and SoftwareVersion come from ApiVersions (KIP-511); they are empty if the client sent none.
 	SoftwareName, SoftwareVersion string
 	Received                      time.Time
 	Size                          int // bytes of the frame
 
-	// One of these is set, as the API asks for.
+	// Exactly one of these is set, depending on Key.
 	Produce *kmsg.ProduceRequest // its records are slices of the frame and may be patched in place
 	Fetch   *kmsg.FetchRequest
 	Msg     kmsg.Request
@@ -60,14 +59,14 @@ type Request struct {
 	resp Response
 	ran  bool // Handle has been called already
 
-	ctx    context.Context // of a long poll that can be preempted, otherwise nil
+	ctx    context.Context // set only for a preemptible long poll
 	cancel context.CancelFunc
 
 	budgets                                *budgets
 	receiving, admitted, handling, sending *grant        // admitted is from the appending or the decoding budget
 	allowance                              int64         // bytes of the connection's requestAllowance
 	reserved, responseSize                 int64         // bytes granted for the response, and charged so far
-	builders                               chan struct{} // the semaphore of describing, while it is held
+	builders                               chan struct{} // semaphore of boundResponse, while it is held
 }
 
 // Context ends when the client disconnects, the server shuts down, or the request is preempted.
@@ -78,7 +77,7 @@ func (r *Request) Context() context.Context {
 	return r.conn.handling
 }
 
-// Authorize asks the authorizer on behalf of the client.
+// Authorize reports whether the request's principal may perform op on resource.
 func (r *Request) Authorize(op security.Operation, resource security.Resource) bool {
 	return r.conn.srv.opts.Authorizer.Authorize(security.RequestContext{
 		Principal: r.Principal, ClientAddr: r.ClientAddr, Listener: r.Listener,
@@ -127,16 +126,16 @@ func (r *Request) Unwrap(
 	return inner, r.conn.decode(inner, body)
 }
 
-// ReleaseBody gives the bytes of the request back before its answer is due: a Produce request that
-// waits for replication needs its records no more. Produce's records must not be touched afterwards.
+// ReleaseBody frees the request's frame early, so that a Produce request does not hold its records while it waits for
+// replication. The records must not be used afterwards.
 func (r *Request) ReleaseBody() {
 	defer r.ReleaseAdmission()
 	if r.body == nil {
 		return
 	}
 	r.conn.bodyReleased(r.Size)
-	// kmsg's byte slices point into the frame and may be kept by their handler (a group keeps its
-	// members' metadata), so only frames read by decoders of ours are used again.
+	// Byte slices decoded by kmsg point into the frame, and handlers may retain them (group member metadata, for
+	// example). Only Produce and Fetch frames are therefore pooled.
 	if r.Produce != nil || r.Fetch != nil {
 		r.body.Release()
 	}
@@ -153,7 +152,7 @@ func (r *Request) done() {
 	}
 }
 
-// Response is what becomes of a request; make one with Reply and its kin.
+// Response is the result of a handler. Use Reply, ReplySized, ReplySegments, Later, NoReply or CloseConnection.
 type Response struct {
 	msg      kmsg.Response
 	size     int64 // upper estimate of msg in bytes; 0 if it has not been measured
@@ -165,7 +164,7 @@ type Response struct {
 	mute     time.Duration
 }
 
-// Reply answers with a message; its version is set to the request's.
+// Reply responds with msg, encoded in the request's version.
 func Reply(msg kmsg.Response) Response { return Response{msg: msg} }
 
 // ReplySized is Reply for a message that occupies at most size bytes, which saves measuring it.
@@ -177,25 +176,24 @@ func (r Response) Message() kmsg.Response { return r.msg }
 // CloseReason returns the error passed to CloseConnection, or nil.
 func (r Response) CloseReason() error { return r.closing }
 
-// ReplySegments answers with a whole frame. release, which may be nil, is called once, when the
-// files are needed no more, also when the answer could not be sent.
+// ReplySegments responds with an encoded frame. If release is not nil, it is called once when the frame's files are no
+// longer needed, even if sending failed.
 func ReplySegments(s wire.Segments, release func()) Response {
 	return Response{segments: &s, release: release}
 }
 
-// Later answers with what finish returns once done is closed. finish is called once, unless the client
-// has gone before.
+// Later responds with the result of finish after done is closed. finish is not called if the client disconnects first.
 func Later(done <-chan struct{}, finish func() Response) Response {
 	return Response{done: done, finish: finish}
 }
 
-// NoReply leaves the request without an answer: Produce with acks=0.
+// NoReply sends no response, as for Produce with acks=0.
 func NoReply() Response { return Response{} }
 
-// CloseConnection ends the connection, after the answers to earlier requests, with no answer to this one.
-func CloseConnection(why error) Response { return Response{closing: why} }
+// CloseConnection sends the responses to earlier requests and then closes the connection.
+func CloseConnection(cause error) Response { return Response{closing: cause} }
 
-// Muting makes the connection wait for d after the answer before it reads on: how a client is throttled.
+// Muting throttles the client: no further request is read for d after the response is sent (KIP-219).
 func (r Response) Muting(d time.Duration) Response {
 	r.mute = d
 	return r
@@ -216,10 +214,10 @@ const keySyncGroup int16 = 14
 
 var errPanicked = errors.New("handler panicked")
 
-// handlers are the APIs of one kind of listener.
+// handlers maps API keys to the handlers of one listener type.
 type handlers map[int16]Handler
 
-// supports reports whether the version of the API may be used here.
+// supports reports whether the listener serves this version of the API.
 func (h handlers) supports(key, version int16) bool {
 	handler, ok := h[key]
 	if !ok {
@@ -236,7 +234,7 @@ func (h Handler) max(api wire.API) int16 {
 	return api.Max
 }
 
-// decode turns the bytes of a request into its message.
+// decode parses the request body into r.
 func (c *conn) decode(r *Request, rest []byte) error {
 	switch r.Key {
 	case wire.KeyProduce:
@@ -264,8 +262,8 @@ func (c *conn) decode(r *Request, rest []byte) error {
 	return nil
 }
 
-// run calls the handler. A panic costs the connection, not the process: the state the handler worked
-// on has its own owner and its own checks.
+// run calls the handler. A panic closes the connection but does not stop the process, because replicas and coordinators
+// check their own invariants.
 func (c *conn) run(r *Request) (resp Response) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -282,7 +280,7 @@ func (c *conn) finish(r *Request, resp Response) (out Response) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.srv.metrics.panics.Add(1)
-			c.srv.log.Error("answer panicked, closing its connection", "api", kmsg.NameForKey(r.Key), "version", r.Version,
+			c.srv.log.Error("response callback panicked, closing its connection", "api", kmsg.NameForKey(r.Key), "version", r.Version,
 				"client", c.remote, "panic", fmt.Sprint(p), "stack", string(debug.Stack()))
 			out = CloseConnection(errPanicked)
 		}
@@ -290,7 +288,7 @@ func (c *conn) finish(r *Request, resp Response) (out Response) {
 	return resp.finish()
 }
 
-// logLevel says how loud the end of a connection is: what a client did wrong is shown, what it may do is not.
+// logLevel returns the level at which to log a closed connection: client faults are visible, normal closes are not.
 func logLevel(err error) slog.Level {
 	var unsupported *UnsupportedError
 	var frame *wire.FrameSizeError

@@ -1,2 +1,12 @@
-// Package network implements listeners, connections, memory budgets and request dispatch.
+// Package network implements listeners, connections, memory budgets and request dispatch. The API handlers are in
+// package server. Start with [Server] and [Handler], then conn.go and admission.go.
+//
+// Invariants:
+//   - Responses on a connection are sent in request order.
+//   - Request and response memory above a small per-connection allowance is charged to a budget.
+//   - Replication and controller traffic never wait for memory that clients hold.
+//   - A malformed request or a handler panic closes only its own connection.
+//
+// A Server owns one goroutine per listener and two per connection. Lock order: metrics.mu, then Server.mu or lane.mu;
+// conn.mu is a leaf. No lock is held during IO or while a handler runs.
 package network

@@ -17,7 +17,7 @@ type Listener struct {
 	Name    string     // as in listeners, e.g. PLAINTEXT
 	Address string     // host:port to bind; port 0 picks a free one
 	Scope   wire.Scope // ScopeController for those in controller.listener.names, else ScopeBroker
-	// Protected says that who is at the other end has proved who it is.
+	// Protected is set if the listener authenticates its clients.
 	Protected bool
 	// Dedicated marks the inter-broker listener of a broker that has other listeners for clients.
 	Dedicated bool
@@ -53,7 +53,7 @@ type listener struct {
 	l         net.Listener
 }
 
-// accept takes connections until the listener is closed.
+// accept accepts connections until the listener is closed.
 func (s *Server) accept(ln *listener) {
 	pause := time.Duration(0)
 	for {
@@ -62,9 +62,9 @@ func (s *Server) accept(ln *listener) {
 			return
 		}
 		if err != nil {
-			// Out of descriptors, most likely: others must close before another try makes sense.
+			// The usual cause is a lack of file descriptors, so an immediate retry would fail too.
 			pause = backoff.Next(pause, 5*time.Millisecond, time.Second)
-			s.log.Warn("cannot accept connections for a moment", "listener", ln.name, "cause", err, "pause", pause)
+			s.log.Warn("accept failed; retrying", "listener", ln.name, "cause", err, "pause", pause)
 			select {
 			case <-time.After(pause):
 			case <-s.draining:
@@ -77,7 +77,7 @@ func (s *Server) accept(ln *listener) {
 	}
 }
 
-// admit starts serving a connection, or closes it when there are too many.
+// admit starts serving a connection, or closes it if it exceeds a connection limit.
 func (s *Server) admit(ln *listener, nc net.Conn) {
 	var ip net.IP
 	if a, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
@@ -101,10 +101,10 @@ func (s *Server) admit(ln *listener, nc net.Conn) {
 	}
 	s.mu.Unlock()
 	if limit != "" {
-		s.metrics.connectionRefused(limit)
-		s.tellConn(slog.LevelInfo, "connection refused", "listener", ln.name, "client", c.remote, "limit", limit, "value", value)
+		s.metrics.connectionRejected(limit)
+		s.logConnection(slog.LevelInfo, "connection rejected", "listener", ln.name, "client", c.remote, "limit", limit, "value", value)
 		c.kill(errShutdown)
-		_ = nc.Close() // it was never used
+		_ = nc.Close() // nothing was written
 		return
 	}
 	s.metrics.connectionAccepted(ln.name)

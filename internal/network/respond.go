@@ -14,11 +14,10 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// writeStep is how many bytes a write is asked to move before its deadline is set anew: a
-// slow reader is served as long as it reads, one that has stopped is cut off.
+// writeStep is the number of bytes written per write deadline, so a slow reader is served but a stalled one times out.
 const writeStep = 256 << 10
 
-// sendfileStep is the same for sendfile, which returns when the socket is full in any case.
+// sendfileStep is the equivalent of writeStep for sendfile, which returns early when the socket buffer is full.
 const sendfileStep = 1 << 20
 
 // write sends r's response, if it has one. While the client reads, only the sending budget is held.
@@ -48,7 +47,7 @@ func (c *conn) writeMessage(r *Request) error {
 	c.collectBefore(size, r.sending)
 	buf := wire.NewBuffer(int(size))
 	defer buf.Release()
-	buf.B = appendAnswer(buf.B, r, r.resp.msg)
+	buf.B = appendResponse(buf.B, r, r.resp.msg)
 	r.resp.msg = nil
 	r.ReleaseRequest()
 	r.sending.shrink(int64(cap(buf.B)))
@@ -76,8 +75,8 @@ func (c *conn) writeSegments(r *Request) error {
 	return nil
 }
 
-// appendAnswer appends the frame of a response.
-func appendAnswer(b []byte, r *Request, msg kmsg.Response) []byte {
+// appendResponse appends an encoded response frame to b.
+func appendResponse(b []byte, r *Request, msg kmsg.Response) []byte {
 	if r.Key != wire.KeyApiVersions {
 		msg.SetVersion(r.Version)
 	}
@@ -86,8 +85,8 @@ func appendAnswer(b []byte, r *Request, msg kmsg.Response) []byte {
 	})
 }
 
-// writeBySoon makes writes fail at about WriteTimeout from now.
-func (c *conn) writeBySoon() error {
+// extendWriteDeadline moves the write deadline to about WriteTimeout from now.
+func (c *conn) extendWriteDeadline() error {
 	now := time.Now()
 	until := now.Add(c.srv.opts.WriteTimeout)
 	if until.Sub(c.writeUntil) <= c.srv.opts.WriteTimeout/deadlineSlack {
@@ -99,7 +98,7 @@ func (c *conn) writeBySoon() error {
 
 func (c *conn) writeBytes(b []byte) error {
 	for len(b) > 0 {
-		if err := c.writeBySoon(); err != nil {
+		if err := c.extendWriteDeadline(); err != nil {
 			return err
 		}
 		n, err := c.nc.Write(b[:min(len(b), writeStep)])
@@ -112,8 +111,8 @@ func (c *conn) writeBytes(b []byte) error {
 	return nil
 }
 
-// writeRange sends a range of a file: straight from the file where the kernel can, else through a
-// buffer. A file that ends early ends the connection, because the frame has promised its bytes.
+// writeRange sends part of a file, with sendfile if possible. A short file is an error that closes the connection,
+// because the frame size has already been sent.
 func (c *conn) writeRange(r wire.FileRange) error {
 	if tcp, isTCP := c.nc.(*net.TCPConn); isTCP {
 		if file, done, lent := r.Lend(); lent {
@@ -141,7 +140,7 @@ func (c *conn) writeRange(r wire.FileRange) error {
 	return nil
 }
 
-// sendfile names the offset in every call: the file's own position is shared with other readers.
+// sendfile sends r with an explicit offset, because other readers share the file position.
 func (c *conn) sendfile(tcp *net.TCPConn, file *os.File, r wire.FileRange) error {
 	out, err := tcp.SyscallConn()
 	if err != nil {
@@ -153,13 +152,12 @@ func (c *conn) sendfile(tcp *net.TCPConn, file *os.File, r wire.FileRange) error
 	}
 	position := r.Position
 	for left := r.Length; left > 0; {
-		if err := c.writeBySoon(); err != nil {
+		if err := c.extendWriteDeadline(); err != nil {
 			return err
 		}
 		var sent int
 		var failed error
-		// The descriptor of the file is held by Control for the whole wait, so it cannot be closed and
-		// given to another file under the call.
+		// Control pins the file descriptor during the wait, so it cannot be closed and reused for another file.
 		ctlErr := in.Control(func(src uintptr) {
 			err = out.Write(func(dst uintptr) bool {
 				for {
@@ -183,7 +181,7 @@ func (c *conn) sendfile(tcp *net.TCPConn, file *os.File, r wire.FileRange) error
 	return nil
 }
 
-// peerGone reports whether the other end has reset a connection that nobody is reading.
+// peerGone reports, without reading, whether the peer has reset the connection.
 func peerGone(nc net.Conn) bool {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -198,7 +196,7 @@ func peerGone(nc net.Conn) bool {
 	return gone || err != nil
 }
 
-// unread is how many bytes have come for a connection and wait in the kernel; 0 where that is not known.
+// unread returns the number of bytes in the kernel's receive buffer, or 0 if unknown.
 func unread(nc net.Conn) (n int) {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {

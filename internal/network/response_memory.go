@@ -8,12 +8,12 @@ import (
 // maxBuilders limits the responses of one describe or list API that are built at the same time.
 const maxBuilders = 4
 
-// describing wraps the handler of a read-only API whose response can be much larger than its request.
+// boundResponse wraps the handler of a read-only API whose response can be much larger than its request.
 //
-// The response is charged to the sending budget while it is built (see Request.reserve). If the memory is not
+// The response is charged to the sending budget while it is built (see Request.Reserve). If the memory is not
 // available, the partial response is discarded and the handler runs again once it is, so a queued request holds no
 // response. A response above Options.MaxResponse closes the connection.
-func describing(h Handler) Handler {
+func boundResponse(h Handler) Handler {
 	handle := h.Handle
 	// An element exists before it is charged, so the number of builders bounds the uncharged memory.
 	builders := make(chan struct{}, min(2*runtime.GOMAXPROCS(0), maxBuilders))

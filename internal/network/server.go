@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Options say what to serve and within which bounds. Zero values stand for Kafka's defaults.
+// Options configures a Server. Zero values select the defaults.
 type Options struct {
 	Listeners  []Listener
 	Handlers   []Handler
@@ -25,10 +25,10 @@ type Options struct {
 
 	ClusterID string
 	NodeID    int32
-	// Features is asked for each ApiVersions answer; nil: none.
+	// Features is called for each ApiVersions response; nil reports no features.
 	Features func() Features
-	// OnPeerClosed is told as soon as the other side has closed or reset a connection, even while requests
-	// of it are still being served. It must not block.
+	// OnPeerClosed is called when the peer closes or resets a connection, even with requests in flight. It must not
+	// block.
 	OnPeerClosed func(PeerClosed)
 	// IsBroker reports whether an identity is that of a registered broker; nil: none is. It must not block.
 	IsBroker func(wire.BrokerIdentity) bool
@@ -45,14 +45,14 @@ type Options struct {
 	Limits                    *config.ConnectionLimits // static connection limits; nil for none
 	MaxSockets                int                      // connections that the file descriptor limit allows; 0 for no limit
 	ReceiveBuffer, SendBuffer int                      // socket.{receive,send}.buffer.bytes; 0: sized by the kernel
-	WriteTimeout              time.Duration            // how long a client may take no bytes of an answer; default 30 s
-	MaxInFlight               int                      // Produce requests in flight on one connection; default 64
-	MaxInFlightBytes          int                      // their bytes not yet appended; default 8 MiB
-	// Listen opens a socket; default net.Listen. The seam for networks in memory.
+	WriteTimeout              time.Duration            // timeout for a stalled write; default 30 s
+	MaxInFlight               int                      // Produce requests per connection; default 64
+	MaxInFlightBytes          int                      // unappended bytes per connection; default 8 MiB
+	// Listen opens a socket; the default is net.Listen. Simulators supply an in-memory network.
 	Listen func(network, address string) (net.Listener, error)
 }
 
-// PeerClosed says which connection the other side has closed.
+// PeerClosed identifies a connection that the peer has closed.
 type PeerClosed struct {
 	ConnID   uint64
 	Listener string
@@ -104,7 +104,7 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// Server owns its listeners, connections and their goroutines: from Start until Shutdown has returned.
+// Server owns its listeners, connections and goroutines from Start until Shutdown returns.
 type Server struct {
 	opts    Options
 	log     *slog.Logger
@@ -124,8 +124,8 @@ type Server struct {
 	stopped bool
 }
 
-// New returns a server that is not listening yet. It panics when a handler's API is not in the protocol
-// table or is registered twice for a kind of listener: that is a mistake in the program.
+// New returns a server that is not listening yet. It panics if a handler has an unknown API key or is registered twice
+// for a listener type.
 func New(o Options) *Server {
 	s := &Server{
 		opts: o.withDefaults(), draining: make(chan struct{}),
@@ -150,20 +150,20 @@ func (s *Server) handlersFor(scope wire.Scope) handlers {
 			continue
 		}
 		if _, ok := wire.Lookup(h.Key); !ok || h.Handle == nil {
-			panic(fmt.Sprintf("server: handler for API key %d, which has no row in the protocol table, or is nil", h.Key))
+			panic(fmt.Sprintf("network: handler for API key %d is nil or the key is unknown", h.Key))
 		}
 		if _, twice := hs[h.Key]; twice {
-			panic(fmt.Sprintf("server: two handlers for API key %d", h.Key))
+			panic(fmt.Sprintf("network: two handlers for API key %d", h.Key))
 		}
 		if h.LargeResponse {
-			h = describing(h)
+			h = boundResponse(h)
 		}
 		hs[h.Key] = h
 	}
 	return hs
 }
 
-// Start opens every listener, then begins to accept. On an error, a *ListenError, none stays open.
+// Start binds all listeners and starts accepting connections. On failure it closes them and returns a *ListenError.
 func (s *Server) Start() error {
 	for _, l := range s.opts.Listeners {
 		nl, err := s.opts.Listen("tcp", l.Address)
@@ -182,7 +182,7 @@ func (s *Server) Start() error {
 	return nil
 }
 
-// Addr returns the address that a listener is bound to, nil for a name that is not there.
+// Addr returns the bound address of the named listener, or nil if there is no such listener.
 func (s *Server) Addr(name string) net.Addr {
 	for _, ln := range s.listeners {
 		if ln.name == name {
@@ -192,16 +192,15 @@ func (s *Server) Addr(name string) net.Addr {
 	return nil
 }
 
-// Connections is the number of open connections.
+// Connections returns the number of open connections.
 func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.conns)
 }
 
-// Shutdown stops accepting, lets requests in flight come to their end (parked ones are woken), and
-// closes every connection. When ctx ends first, what is left is cut off and ctx's error returned. When it
-// returns, no goroutine of the server is left.
+// Shutdown stops accepting, wakes waiting requests, sends their responses and closes all connections. If ctx ends
+// first, it aborts the remaining connections and returns ctx's error. It always waits for the server's goroutines.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	first := !s.stopped
@@ -215,7 +214,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		close(s.draining)
 	}
 	for _, ln := range s.listeners {
-		_ = ln.l.Close() // ends accept; connections are apart from it
+		_ = ln.l.Close() // stops accept; open connections are unaffected
 	}
 	s.accepting.Wait()
 	for _, c := range conns {

@@ -12,14 +12,12 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Access rules (KIP-140, KIP-290) are records of the metadata log. Without an authorizer, which would look at them, they
-// can be neither seen nor changed: SECURITY_DISABLED.
+// ACLs (KIP-140, KIP-290) are stored in the metadata log. Without an authorizer, the ACL APIs return SECURITY_DISABLED.
 
-// errUnknownElement is a filter or rule with a code that means "unknown", which no client that knows its own words
-// sends: it ends the connection.
-var errUnknownElement = errors.New("an access rule or filter with an unknown element")
+// errUnknownElement reports an ACL or filter with an UNKNOWN enum value. It closes the connection.
+var errUnknownElement = errors.New("ACL or ACL filter contains an unknown element")
 
-// noAuthorizer is SECURITY_DISABLED in the words of those requests.
+// noAuthorizer is the SECURITY_DISABLED error of CreateAcls and DeleteAcls.
 var noAuthorizer = &controller.Error{Err: kerr.SecurityDisabled, Message: "No Authorizer is configured."}
 
 func (a *brokerAPI) describeACLs(r *network.Request) network.Response {
@@ -90,7 +88,7 @@ func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// checkAlterACLs is why the client may not, nil if it may.
+// checkAlterACLs returns an error unless the client may change ACLs.
 func checkAlterACLs(r *network.Request) error {
 	switch {
 	case !authorizeCluster(r, security.Alter):

@@ -17,13 +17,13 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// configResource names one resource of an alteration.
+// configResource identifies a resource in an AlterConfigs or IncrementalAlterConfigs request.
 type configResource struct {
 	kind kmsg.ConfigResourceType
 	name string
 }
 
-// configOp is one change that is asked for.
+// configOp is one requested configuration change.
 type configOp struct {
 	name  string
 	op    kmsg.IncrementalAlterConfigOp
@@ -44,17 +44,16 @@ func replacingOps(configs []kmsg.AlterConfigsRequestResourceConfig) (ops []confi
 	return ops
 }
 
-// screened is what a broker finds wrong with each resource of an alteration before
-// the controller sees it, or errAltered where it has made the change itself; nil for those that are the controller's
-// to judge.
-type screened []error
+// localResults holds the broker's result for each resource of a configuration request: a validation error, errAltered
+// if the broker applied the change itself, or nil if the resource must be forwarded.
+type localResults []error
 
-func (s screened) anyRefused() bool {
+func (s localResults) anyHandled() bool {
 	return slices.ContainsFunc(s, func(err error) bool { return err != nil })
 }
 
-// incrementalAlterConfigs has the controller change settings. What only a broker can
-// judge is taken out before: its own settings, and loggers.
+// incrementalAlterConfigs validates broker settings and applies logger changes locally, and forwards the remaining
+// resources to the controller (KIP-339).
 func (a *brokerAPI) incrementalAlterConfigs(r *network.Request) network.Response {
 	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
 	resources := make([]configResource, len(req.Resources))
@@ -63,25 +62,25 @@ func (a *brokerAPI) incrementalAlterConfigs(r *network.Request) network.Response
 		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
 		ops[i] = incrementalOps(resource.Configs)
 	}
-	found := a.screen(r, resources, ops, req.ValidateOnly)
-	if !found.anyRefused() {
+	found := a.preprocess(r, resources, ops, req.ValidateOnly)
+	if !found.anyHandled() {
 		return a.forward(r)
 	}
 	rest := *req
-	rest.Resources = left(req.Resources, found)
-	answered := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
+	rest.Resources = toForward(req.Resources, found)
+	completed := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 	if len(rest.Resources) > 0 {
-		if failed, ok := a.forwardRest(r, &rest, answered); !ok {
+		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
 			return failed
 		}
 	}
 	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-	resp.ThrottleMillis = answered.ThrottleMillis
-	resp.Resources = found.answers(resources, answered.Resources)
+	resp.ThrottleMillis = completed.ThrottleMillis
+	resp.Resources = found.merge(resources, completed.Resources)
 	return network.Reply(resp)
 }
 
-// alterConfigs has the controller replace settings, as incrementalAlterConfigs does.
+// alterConfigs is the non-incremental form of incrementalAlterConfigs.
 func (a *brokerAPI) alterConfigs(r *network.Request) network.Response {
 	req := r.Msg.(*kmsg.AlterConfigsRequest)
 	resources := make([]configResource, len(req.Resources))
@@ -90,29 +89,29 @@ func (a *brokerAPI) alterConfigs(r *network.Request) network.Response {
 		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
 		ops[i] = replacingOps(resource.Configs)
 	}
-	found := a.screen(r, resources, ops, req.ValidateOnly)
-	if !found.anyRefused() {
+	found := a.preprocess(r, resources, ops, req.ValidateOnly)
+	if !found.anyHandled() {
 		return a.forward(r)
 	}
 	rest := *req
-	rest.Resources = left(req.Resources, found)
-	answered := req.ResponseKind().(*kmsg.AlterConfigsResponse)
+	rest.Resources = toForward(req.Resources, found)
+	completed := req.ResponseKind().(*kmsg.AlterConfigsResponse)
 	if len(rest.Resources) > 0 {
-		if failed, ok := a.forwardRest(r, &rest, answered); !ok {
+		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
 			return failed
 		}
 	}
-	var judged []alteredConfig
-	for _, answer := range answered.Resources {
-		judged = append(judged, alteredConfig(answer))
+	var forwarded []alteredConfig
+	for _, response := range completed.Resources {
+		forwarded = append(forwarded, alteredConfig(response))
 	}
-	resp := alterConfigsResponse(req, found.answers(resources, judged))
-	resp.ThrottleMillis = answered.ThrottleMillis
+	resp := alterConfigsResponse(req, found.merge(resources, forwarded))
+	resp.ThrottleMillis = completed.ThrottleMillis
 	return network.Reply(resp)
 }
 
-// left are the resources of a request that are the controller's to judge.
-func left[T any](resources []T, found screened) []T {
+// toForward returns the resources that have no local result.
+func toForward[T any](resources []T, found localResults) []T {
 	var out []T
 	for i, resource := range resources {
 		if found[i] == nil {
@@ -122,30 +121,30 @@ func left[T any](resources []T, found screened) []T {
 	return out
 }
 
-// answers puts the refusals and what the controller answered for the rest in the order of the request.
-func (s screened) answers(resources []configResource, judged []alteredConfig) []alteredConfig {
-	byResource := make(map[configResource]alteredConfig, len(judged))
-	for _, answer := range judged {
-		byResource[configResource{answer.ResourceType, answer.ResourceName}] = answer
+// merge combines the local results with the controller's, in request order.
+func (s localResults) merge(resources []configResource, forwarded []alteredConfig) []alteredConfig {
+	byResource := make(map[configResource]alteredConfig, len(forwarded))
+	for _, response := range forwarded {
+		byResource[configResource{response.ResourceType, response.ResourceName}] = response
 	}
-	answers := make([]alteredConfig, len(resources))
+	results := make([]alteredConfig, len(resources))
 	for i, resource := range resources {
-		answer := &answers[i]
+		response := &results[i]
 		var known bool
-		if *answer, known = byResource[resource]; s[i] != nil || !known {
-			answer.ErrorCode, answer.ErrorMessage = refusal(s[i])
+		if *response, known = byResource[resource]; s[i] != nil || !known {
+			response.ErrorCode, response.ErrorMessage = codeAndMessage(s[i])
 		}
-		answer.ResourceType, answer.ResourceName = resource.kind, resource.name
+		response.ResourceType, response.ResourceName = resource.kind, resource.name
 	}
-	return answers
+	return results
 }
 
-func refusal(err error) (int16, *string) {
+func codeAndMessage(err error) (int16, *string) {
 	if errors.Is(err, errAltered) {
 		return 0, nil
 	}
 	if err == nil {
-		err = kerr.UnknownServerError // the controller left it out of its answer
+		err = kerr.UnknownServerError // missing from the controller's response
 	}
 	message := err.Error()
 	var plain *kerr.Error
@@ -155,17 +154,17 @@ func refusal(err error) (int16, *string) {
 	return protocolError(err).Code, &message
 }
 
-// forwardRest sends what is left of a request to the controller and reads its answer
-// into resp. When there is none, it returns the answer to the whole request instead.
+// forwardRest forwards rest to the controller and decodes the response into resp. On failure it returns false and an
+// error response for the whole request.
 func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request, resp kmsg.Response) (failed network.Response, ok bool) {
 	rest.SetVersion(r.Version)
 	resp.SetVersion(r.Version)
 	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
-	answer, err := a.askController(r, rest.AppendTo(frame))
+	response, err := a.forwardFrame(r, rest.AppendTo(frame))
 	if err != nil {
 		return notForwarded(r, err), false
 	}
-	_, body, err := wire.DecodeResponseHeader(answer, r.Key, resp.IsFlexible())
+	_, body, err := wire.DecodeResponseHeader(response, r.Key, resp.IsFlexible())
 	if err == nil {
 		err = resp.ReadFrom(body)
 	}
@@ -175,24 +174,24 @@ func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request, resp kmsg
 	return network.Response{}, true
 }
 
-// screen judges the resources as far as a broker can without the controller.
-func (a *brokerAPI) screen(r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool) screened {
+// preprocess validates the resources as far as possible without the controller.
+func (a *brokerAPI) preprocess(r *network.Request, resources []configResource, ops [][]configOp, validateOnly bool) localResults {
 	named := map[configResource]int{}
 	for _, resource := range resources {
 		named[resource]++
 	}
-	found := make(screened, len(resources))
+	found := make(localResults, len(resources))
 	for i, resource := range resources {
 		if named[resource] > 1 {
 			found[i] = describe(kerr.InvalidRequest, "each resource may be named once")
 		} else {
-			found[i] = a.screenOne(r, resource, ops[i], validateOnly)
+			found[i] = a.preprocessResource(r, resource, ops[i], validateOnly)
 		}
 	}
 	return found
 }
 
-func (a *brokerAPI) screenOne(r *network.Request, resource configResource, ops []configOp, validateOnly bool) error {
+func (a *brokerAPI) preprocessResource(r *network.Request, resource configResource, ops []configOp, validateOnly bool) error {
 	if err := checkOps(ops); err != nil {
 		return err
 	}
@@ -221,7 +220,7 @@ func (a *brokerAPI) screenOne(r *network.Request, resource configResource, ops [
 	return describe(kerr.InvalidRequest, "Unknown resource type %d", int8(resource.kind))
 }
 
-// checkOps says whether each setting is named once, and with a value unless it is to be deleted.
+// checkOps rejects duplicate setting names, and null values except for DELETE.
 func checkOps(ops []configOp) error {
 	named := map[string]bool{}
 	for _, op := range ops {
@@ -230,7 +229,7 @@ func checkOps(ops []configOp) error {
 		}
 		named[op.name] = true
 		if op.value == nil && op.op != kmsg.IncrementalAlterConfigOpDelete {
-			return describe(kerr.InvalidRequest, "Null value not supported for : %s; DELETE takes a setting back to its default", op.name)
+			return describe(kerr.InvalidRequest, "Null value not supported for : %s; use DELETE to restore the default", op.name)
 		}
 	}
 	return nil
@@ -242,7 +241,7 @@ func (a *brokerAPI) namesThisBroker(name string) error {
 		return describe(kerr.InvalidRequest, "broker id must be a number, not %q", name)
 	}
 	if int32(id) != a.ID {
-		return describe(kerr.InvalidRequest, "broker %d was asked to change the configuration of broker %d; ask that broker", a.ID, id)
+		return describe(kerr.InvalidRequest, "broker %d cannot change the configuration of broker %d; send the request to that broker", a.ID, id)
 	}
 	return nil
 }
@@ -283,12 +282,12 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16) 
 		}
 		if value, set := after[op.name]; set {
 			if err := def.Validate(value); err != nil {
-				return describe(kerr.InvalidRequest, "%v", err) // a broker says so of its own settings, unlike the controller of a topic's
+				return describe(kerr.InvalidRequest, "%v", err) // Kafka's code for broker settings
 			}
 			if err := def.CheckChange(value); err != nil {
 				return describe(kerr.InvalidConfig, "%v", err)
 			}
-			if err := v.screenCordoned(broker, op.name, value); err != nil {
+			if err := v.checkCordoned(broker, op.name, value); err != nil {
 				return err
 			}
 		}
@@ -303,14 +302,14 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16) 
 	return nil
 }
 
-// screenCordoned refuses to cordon what is no log directory: it would have no effect, and nobody would know.
-func (v configView) screenCordoned(broker, name, value string) error {
+// checkCordoned rejects a cordoned.log.dirs entry that is not in log.dirs, which would silently have no effect.
+func (v configView) checkCordoned(broker, name, value string) error {
 	if name != "cordoned.log.dirs" || broker != strconv.Itoa(int(v.loggers.id)) {
 		return nil
 	}
 	for _, dir := range config.SplitList(value) {
 		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool { return SameDirectory(dir, path) }) {
-			return describe(kerr.InvalidConfig, "cordoned.log.dirs names %s, which is none of log.dirs: %s", dir, strings.Join(v.static.LogDirs(), ", "))
+			return describe(kerr.InvalidConfig, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir, strings.Join(v.static.LogDirs(), ", "))
 		}
 	}
 	return nil
@@ -329,7 +328,7 @@ func listChanged(base, parts string, add bool) string {
 	return strings.Join(value, ",")
 }
 
-// dynamicSetting finds a broker setting that may change while brokers run.
+// dynamicSetting returns a broker setting's definition, or an error if it cannot be changed dynamically at this scope.
 func dynamicSetting(name string, clusterWide bool) (*config.Def, error) {
 	def, known := config.LookupBroker(name)
 	switch {

@@ -221,7 +221,7 @@ func (a *ControllerAPI) Handlers() []network.Handler {
 		var handle func(*network.Request) network.Response
 		switch {
 		case row.controller != nil:
-			handle = func(r *network.Request) network.Response { return a.answer(r, row.controller) }
+			handle = func(r *network.Request) network.Response { return a.respond(r, row.controller) }
 		case row.controllerRaw != nil:
 			handle = func(r *network.Request) network.Response { return row.controllerRaw(a, r) }
 		default:

@@ -13,15 +13,14 @@ import (
 	"github.com/stelelog/stele/internal/controller"
 )
 
-// listenerPatience is how long a broker's listener may take to answer or refuse: one
-// that does neither is no evidence that the broker is dead.
-const listenerPatience = time.Second
+// probeTimeout bounds a connection attempt to a broker. A timeout is not evidence that the broker is dead.
+const probeTimeout = time.Second
 
-// brokerWatch knows over which connection each broker was last heard. It is used by
-// any goroutine.
+// brokerWatch tracks the connection of each broker's last heartbeat, for fast failure detection. It is safe for
+// concurrent use.
 type brokerWatch struct {
 	mu      sync.Mutex
-	brokers map[int32]heardBroker
+	brokers map[int32]brokerContact
 	probed  map[int32]probedBroker
 	closed  bool
 
@@ -30,7 +29,7 @@ type brokerWatch struct {
 	cancel  context.CancelFunc
 }
 
-type heardBroker struct {
+type brokerContact struct {
 	conn  uint64
 	epoch int64 // broker epoch
 }
@@ -90,33 +89,32 @@ func (a *ControllerAPI) probe(ctx context.Context, id int32, epoch int64, addr s
 
 func newBrokerWatch() *brokerWatch {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &brokerWatch{brokers: map[int32]heardBroker{}, probed: map[int32]probedBroker{}, ctx: ctx, cancel: cancel}
+	return &brokerWatch{brokers: map[int32]brokerContact{}, probed: map[int32]probedBroker{}, ctx: ctx, cancel: cancel}
 }
 
-// heard notes that a broker has registered or sent a heartbeat.
-func (w *brokerWatch) heard(conn uint64, broker int32, epoch int64) {
+// recordContact records a broker's registration or heartbeat.
+func (w *brokerWatch) recordContact(conn uint64, broker int32, epoch int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.brokers[broker] = heardBroker{conn, epoch}
+	w.brokers[broker] = brokerContact{conn, epoch}
 }
 
-// hears says whether that incarnation was heard.
-func (w *brokerWatch) hears(broker int32, epoch int64) bool {
+// hasContact reports whether the broker has contacted this controller with this broker epoch.
+func (w *brokerWatch) hasContact(broker int32, epoch int64) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	h, ok := w.brokers[broker]
 	return ok && h.epoch == epoch
 }
 
-// forget is for a controller that is not active: what it heard is over.
+// forget clears all contacts. It is called while the controller is not active.
 func (w *brokerWatch) forget() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	clear(w.brokers)
 }
 
-// lost are the brokers that were last heard over a connection. They are forgotten
-// until they are heard again.
+// lost removes the brokers whose last contact was on conn, and returns their broker epochs by id.
 func (w *brokerWatch) lost(conn uint64) map[int32]int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -130,7 +128,7 @@ func (w *brokerWatch) lost(conn uint64) map[int32]int64 {
 	return lost
 }
 
-// start runs f, unless the watch has been closed.
+// start runs f in a goroutine, unless the watch is closed.
 func (w *brokerWatch) start(f func(ctx context.Context)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -147,8 +145,8 @@ func (w *brokerWatch) close() {
 	w.running.Wait()
 }
 
-// followActivity looks after the brokers that nobody has heard of whenever this node becomes the active controller: the
-// connections that stood with the one before say nothing here, and a broker may have died with it.
+// followActivity checks every broker without a heartbeat when this node becomes the active controller, because a broker
+// may have died together with the previous controller.
 func (a *ControllerAPI) followActivity(ctx context.Context) {
 	was := false
 	for {
@@ -156,7 +154,7 @@ func (a *ControllerAPI) followActivity(ctx context.Context) {
 		a.probeNewBrokers()
 		if status.Active && !was {
 			for id, registration := range a.host.Committed().Brokers().All() {
-				if !registration.Fenced && !a.watch.hears(id, registration.Epoch) {
+				if !registration.Fenced && !a.watch.hasContact(id, registration.Epoch) {
 					a.watch.start(func(ctx context.Context) { a.examine(ctx, id, registration.Epoch) })
 				}
 			}
@@ -174,8 +172,7 @@ func (a *ControllerAPI) followActivity(ctx context.Context) {
 	}
 }
 
-// brokerMayBeDead looks after the brokers that were last heard over a connection
-// which their side has closed.
+// brokerMayBeDead checks the brokers whose last heartbeat arrived on a connection that the peer has closed.
 func (a *ControllerAPI) brokerMayBeDead(conn uint64) {
 	for id, epoch := range a.watch.lost(conn) {
 		a.watch.start(func(ctx context.Context) { a.examine(ctx, id, epoch) })
@@ -185,7 +182,7 @@ func (a *ControllerAPI) brokerMayBeDead(conn uint64) {
 // examine collects the evidence on which the controller fences a broker incarnation before its session expires: the
 // broker closed its connection, and after a delay every listener that was reachable refuses a new one.
 func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
-	tell := func(what func(c *controller.Controller, now time.Time)) error {
+	report := func(what func(c *controller.Controller, now time.Time)) error {
 		_, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, _ int64) (controller.Result, error) {
 			if b, ok := c.Image().Broker(id); ok && b.Epoch == epoch {
 				what(c, now)
@@ -194,8 +191,8 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 		})
 		return err
 	}
-	if err := tell(func(c *controller.Controller, now time.Time) { c.BrokerConnectionLost(now, id) }); err != nil {
-		return // another node is the active controller, and has its own evidence
+	if err := report(func(c *controller.Controller, now time.Time) { c.BrokerConnectionLost(now, id) }); err != nil {
+		return // this node is not the active controller
 	}
 	delay := time.NewTimer(controller.LostConnectionDelay)
 	defer delay.Stop()
@@ -216,13 +213,13 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 			return
 		}
 	}
-	a.node.Logger.Info("a broker closed its connection and refuses new ones", "broker", id, "broker_epoch", epoch)
-	_ = tell(func(c *controller.Controller, _ time.Time) { c.BrokerListenerRefused(id) }) // no longer ours to tell
+	a.node.Logger.Info("broker closed its connection and refuses new connections", "broker", id, "brokerEpoch", epoch)
+	_ = report(func(c *controller.Controller, _ time.Time) { c.BrokerListenerRefused(id) }) // fails only if no longer active
 }
 
 // connect opens and closes a connection, to learn whether something listens at addr.
 func (a *ControllerAPI) connect(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, listenerPatience)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	conn, err := a.node.Dial(ctx, "tcp", addr)
 	if err == nil {

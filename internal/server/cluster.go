@@ -17,7 +17,8 @@ const (
 	controllerEndpoints int8 = 2
 )
 
-// describeCluster lists brokers. v1 endpoint type. v2 fenced brokers. Ours: the cause ledger, see wire.TagLedger.
+// describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
+// tagged field wire.TagLedger.
 func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
@@ -30,8 +31,8 @@ func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeCluste
 		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
 		return resp
 	}
-	if asked := wire.LedgerField(&req.UnknownTags); asked != nil {
-		page, err := a.readLedger(r, asked)
+	if requested := wire.LedgerField(&req.UnknownTags); requested != nil {
+		page, err := a.readLedger(r, requested)
 		if resp.ErrorCode = errorCode(err); err != nil {
 			return resp
 		}

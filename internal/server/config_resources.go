@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// listConfigResources lists the names of resources that have settings: groups and subscriptions to clients'
-// metrics that were given some, and all brokers and topics. v0 knows subscriptions alone; v1 asks by type.
+// listConfigResources lists all brokers and topics, and the groups and client metrics subscriptions that have settings.
+// v0 lists only subscriptions; v1 filters by resource type.
 func (a *brokerAPI) listConfigResources(r *network.Request, req *kmsg.ListConfigResourcesRequest) *kmsg.ListConfigResourcesResponse {
 	resp := req.ResponseKind().(*kmsg.ListConfigResourcesResponse)
 	if !authorizeCluster(r, security.DescribeConfigs) {

@@ -16,8 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// layers are the broker settings under which values of topics, groups and of broker
-// id are looked up.
+// layers returns the per-broker, cluster-wide and static settings that apply on broker id.
 func layers(image *metadata.Image, static *config.Broker, id int32) config.Layers {
 	return config.Layers{
 		Broker:  image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: strconv.Itoa(int(id))}),
@@ -26,20 +25,18 @@ func layers(image *metadata.Image, static *config.Broker, id int32) config.Layer
 	}
 }
 
-// describeConfigs lists settings with their sources: those of topics, groups and subscriptions to clients' metrics,
-// and of this broker.
-//
-// v1 sources and synonyms. v3 types and documentation.
+// describeConfigs returns the settings of topics, groups, client metrics subscriptions and this broker. v1 adds sources
+// and synonyms; v3 adds types and documentation.
 func (a *brokerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	return configView{a.image(), a.Config, nodeLoggers{a.ID, a.LogLevel}}.describe(r, req)
 }
 
-// describeConfigs is the same by a controller: of its own node's settings, and of the committed state.
+// describeConfigs serves DescribeConfigs from the controller's static settings and committed metadata.
 func (a *ControllerAPI) describeConfigs(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	return configView{a.host.Committed(), a.node.Config, nodeLoggers{a.node.ID, a.node.LogLevel}}.describe(r, req)
 }
 
-// configView is what the settings of a cluster are to one node.
+// configView holds the configuration sources visible to one node.
 type configView struct {
 	image   *metadata.Image
 	static  *config.Broker
@@ -49,11 +46,11 @@ type configView struct {
 func (v configView) describe(r *network.Request, req *kmsg.DescribeConfigsRequest) *kmsg.DescribeConfigsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeConfigsResponse)
 	for i := range req.Resources {
-		asked := &req.Resources[i]
+		requested := &req.Resources[i]
 		out := kmsg.NewDescribeConfigsResponseResource()
-		out.ResourceType, out.ResourceName = asked.ResourceType, asked.ResourceName
+		out.ResourceType, out.ResourceName = requested.ResourceType, requested.ResourceName
 		out.Configs, out.ErrorMessage = []kmsg.DescribeConfigsResponseResourceConfig{}, new("")
-		entries, err := v.entries(r, asked)
+		entries, err := v.entries(r, requested)
 		if err != nil {
 			out.ErrorCode = protocolError(err).Code
 			if own := (*describedError)(nil); errors.As(err, &own) {
@@ -61,7 +58,7 @@ func (v configView) describe(r *network.Request, req *kmsg.DescribeConfigsReques
 			}
 		}
 		for _, entry := range entries {
-			if len(asked.ConfigNames) == 0 || slices.Contains(asked.ConfigNames, entry.Name) {
+			if len(requested.ConfigNames) == 0 || slices.Contains(requested.ConfigNames, entry.Name) {
 				out.Configs = append(out.Configs, describedConfig(entry, req))
 			}
 		}
@@ -73,7 +70,7 @@ func (v configView) describe(r *network.Request, req *kmsg.DescribeConfigsReques
 	return resp
 }
 
-// describedError is an error of the protocol with a message of its own.
+// describedError is a protocol error with a custom message.
 type describedError struct {
 	code    *kerr.Error
 	message string
@@ -82,27 +79,27 @@ type describedError struct {
 func (e *describedError) Error() string { return e.message }
 func (e *describedError) Unwrap() error { return e.code }
 
-func (v configView) entries(r *network.Request, asked *kmsg.DescribeConfigsRequestResource) ([]config.Entry, error) {
+func (v configView) entries(r *network.Request, requested *kmsg.DescribeConfigsRequestResource) ([]config.Entry, error) {
 	stored := func(kind int8) map[string]string {
-		return v.image.Config(metadata.ConfigResource{Type: kind, Name: asked.ResourceName})
+		return v.image.Config(metadata.ConfigResource{Type: kind, Name: requested.ResourceName})
 	}
-	switch asked.ResourceType {
+	switch requested.ResourceType {
 	case kmsg.ConfigResourceTypeTopic:
-		if !authorizeTopic(r, security.DescribeConfigs, asked.ResourceName) {
+		if !authorizeTopic(r, security.DescribeConfigs, requested.ResourceName) {
 			return nil, kerr.TopicAuthorizationFailed
 		}
-		if wrong := kafka.ValidTopicName(asked.ResourceName); wrong != "" {
+		if wrong := kafka.ValidTopicName(requested.ResourceName); wrong != "" {
 			return nil, describe(kerr.InvalidTopicException, "%s", wrong)
 		}
-		if _, ok := v.image.Topic(asked.ResourceName); !ok {
+		if _, ok := v.image.Topic(requested.ResourceName); !ok {
 			return nil, kerr.UnknownTopicOrPartition
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeTopic(stored(metadata.ResourceTopic)), nil
 	case kmsg.ConfigResourceTypeGroupConfig:
-		if !authorizeGroup(r, security.DescribeConfigs, asked.ResourceName) {
+		if !authorizeGroup(r, security.DescribeConfigs, requested.ResourceName) {
 			return nil, kerr.GroupAuthorizationFailed
 		}
-		if asked.ResourceName == "" {
+		if requested.ResourceName == "" {
 			return nil, describe(kerr.InvalidRequest, "Group name must not be empty")
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeGroup(stored(metadata.ResourceGroup)), nil
@@ -110,28 +107,28 @@ func (v configView) entries(r *network.Request, asked *kmsg.DescribeConfigsReque
 	if !authorizeCluster(r, security.DescribeConfigs) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	switch asked.ResourceType {
+	switch requested.ResourceType {
 	case kmsg.ConfigResourceTypeBroker:
-		if asked.ResourceName == "" {
+		if requested.ResourceName == "" {
 			return config.DescribeClusterBroker(stored(metadata.ResourceBroker)), nil
 		}
-		id, err := strconv.ParseInt(asked.ResourceName, 10, 32)
+		id, err := strconv.ParseInt(requested.ResourceName, 10, 32)
 		if err != nil {
-			return nil, describe(kerr.InvalidRequest, "Broker id must be an integer, but it is: %s", asked.ResourceName)
+			return nil, describe(kerr.InvalidRequest, "Broker id must be an integer, but it is: %s", requested.ResourceName)
 		}
 		if int32(id) != v.loggers.id {
-			return nil, describe(kerr.InvalidRequest, "Unexpected broker id, expected %d or empty string, but received %s; ask that node", v.loggers.id, asked.ResourceName)
+			return nil, describe(kerr.InvalidRequest, "Unexpected broker id, expected %d or empty string, but received %s; ask that node", v.loggers.id, requested.ResourceName)
 		}
 		return layers(v.image, v.static, v.loggers.id).DescribeBroker(), nil
 	case kmsg.ConfigResourceTypeBrokerLogger:
-		return v.loggers.describe(asked.ResourceName)
+		return v.loggers.describe(requested.ResourceName)
 	case kmsg.ConfigResourceTypeClientMetrics:
-		if asked.ResourceName == "" {
+		if requested.ResourceName == "" {
 			return nil, describe(kerr.InvalidRequest, "Client metrics subscription name must not be empty")
 		}
 		return config.DescribeClientMetrics(stored(metadata.ResourceClientMetrics)), nil
 	}
-	return nil, describe(kerr.InvalidRequest, "resources of type %d have no configuration here", asked.ResourceType)
+	return nil, describe(kerr.InvalidRequest, "resource type %d has no configuration", requested.ResourceType)
 }
 
 func describe(err *kerr.Error, format string, args ...any) error {

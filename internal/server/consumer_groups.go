@@ -13,15 +13,13 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// servesConsumerGroups says whether groups of the consumer protocol are served: the cluster's features have them, and
-// this broker's settings do not forbid them.
+// servesConsumerGroups reports whether both group.version and this broker's settings enable KIP-848 groups.
 func (a *brokerAPI) servesConsumerGroups() bool {
 	return a.image().Feature(metadata.FeatureGroup) >= 1 && slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.ConsumerType)
 }
 
-// consumerGroupHeartbeat lets a member of the consumer protocol (KIP-848) join, go on, or leave.
-//
-// v1 regular expressions, member ids made by clients.
+// consumerGroupHeartbeat handles a KIP-848 member's join, heartbeat or leave. v1 adds regular expressions and
+// client-generated member ids.
 func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupHeartbeatResponse)
 	reply, err := a.heartbeatConsumer(r, req)
@@ -62,7 +60,7 @@ func (a *brokerAPI) heartbeatConsumer(r *network.Request, req *kmsg.ConsumerGrou
 	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe}, req)
 }
 
-// messageOf is what a client is told beside the code of an error.
+// messageOf returns the error message to send with err's code.
 func messageOf(err error) *string {
 	text := err.Error()
 	var known *kerr.Error
@@ -72,7 +70,7 @@ func messageOf(err error) *string {
 	return &text
 }
 
-// consumerGroupDescribe shows groups of the consumer protocol. v1 says which members speak the classic one.
+// consumerGroupDescribe describes KIP-848 groups. v1 adds the member type.
 func (a *brokerAPI) consumerGroupDescribe(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	for _, id := range req.Groups {

@@ -21,9 +21,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// ControllerAPI answers on controller listeners: the brokers' side of KRaft, the
-// metadata log for its observers, and the administrative requests that brokers
-// forward.
+// ControllerAPI serves controller listeners: broker registration and heartbeats, metadata log fetches, and direct or
+// forwarded administrative requests.
 type ControllerAPI struct {
 	opened      chan struct{}
 	clusterID   string
@@ -34,22 +33,22 @@ type ControllerAPI struct {
 	adminSlot   chan struct{} // held by the administrative request that is queued for the controller
 }
 
-// ControllerNode is what a controller knows of the process it runs in.
+// ControllerNode describes the node that hosts a controller.
 type ControllerNode struct {
-	// ID and Config are the node's own: what DescribeConfigs shows of it. A nil Config stands for all defaults.
+	// ID and Config are the node's id and static configuration. A nil Config means all defaults.
 	ID     int32
 	Config *config.Broker
-	// OwnBroker is the id of the broker in this process, -1 for none. No earlier process
-	// with that id can be alive: this one holds the lock of its directories.
+	// OwnBroker is the id of the broker in this process, or -1. Its previous incarnation is known to be dead, because
+	// this process holds the directory locks.
 	OwnBroker int32
-	Logger    *slog.Logger   // nil: none
+	Logger    *slog.Logger   // nil discards messages
 	LogLevel  *slog.LevelVar // see Node
-	Dial      wire.DialFunc  // how brokers' listeners are tried; nil: TCP
-	// Reach asks whether a controller that is to become a voter is there; nil: none is.
+	Dial      wire.DialFunc  // probes broker listeners; nil uses TCP
+	// Reach verifies that a prospective voter is running. If it is nil, AddRaftVoter always fails.
 	Reach func(context.Context, quorum.Voter) error
 }
 
-// NewControllerAPI makes an API that is not open yet: requests wait.
+// NewControllerAPI returns a ControllerAPI whose requests wait until Open is called.
 func NewControllerAPI(clusterID string) *ControllerAPI {
 	return &ControllerAPI{
 		opened: make(chan struct{}), clusterID: clusterID, watch: newBrokerWatch(), adminSlot: make(chan struct{}, 1),
@@ -57,20 +56,19 @@ func NewControllerAPI(clusterID string) *ControllerAPI {
 	}
 }
 
-// Close ends what the API has begun of itself, and waits for it.
+// Close stops the background broker probes and waits for them.
 func (a *ControllerAPI) Close() { a.watch.close() }
 
-// PeerClosed is told that the other side has closed a connection: when a broker's
-// heartbeats came over it, that broker may be dead. It does not block.
+// PeerClosed starts a liveness check of any broker that sent heartbeats on the closed connection. It does not block.
 func (a *ControllerAPI) PeerClosed(closed network.PeerClosed) {
 	select {
 	case <-a.opened:
 		a.brokerMayBeDead(closed.ConnID)
-	default: // nobody has been let in yet
+	default: // no request has been served yet
 	}
 }
 
-// Open lets requests through to host. It is called once.
+// Open starts serving requests with host. It must be called once.
 func (a *ControllerAPI) Open(host *quorum.Host, node ControllerNode) {
 	if node.Logger == nil {
 		node.Logger = slog.New(slog.DiscardHandler)
@@ -92,7 +90,7 @@ func (a *ControllerAPI) Open(host *quorum.Host, node ControllerNode) {
 	a.watch.start(a.followActivity)
 }
 
-func (a *ControllerAPI) answer(r *network.Request, handle controllerHandler) network.Response {
+func (a *ControllerAPI) respond(r *network.Request, handle controllerHandler) network.Response {
 	before := a.host.Committed()
 	resp, err := handle(a, r)
 	if errors.Is(err, errUnknownElement) {
@@ -102,12 +100,12 @@ func (a *ControllerAPI) answer(r *network.Request, handle controllerHandler) net
 		resp = failedResponse(r.Msg, err)
 	}
 	recordChanges(r, before, resp)
-	answer := network.Reply(resp)
+	response := network.Reply(resp)
 	if throttled, ok := resp.(kmsg.ThrottleResponse); ok {
 		wait, _ := throttled.Throttle()
-		answer = answer.Muting(time.Duration(wait) * time.Millisecond)
+		response = response.Muting(time.Duration(wait) * time.Millisecond)
 	}
-	return answer
+	return response
 }
 
 // do runs one request on the controller. T is its reply.
@@ -117,7 +115,7 @@ func (a *ControllerAPI) answer(r *network.Request, handle controllerHandler) net
 // records are replicated.
 func do[T any](a *ControllerAPI, r *network.Request, request func(c *controller.Controller, at controller.At) controller.Result) (T, error) {
 	var none T
-	ctx, cancel := patience(r)
+	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
 	release := func() {}
 	if r.Administrative() {
@@ -138,8 +136,8 @@ func do[T any](a *ControllerAPI, r *network.Request, request func(c *controller.
 	return reply.(T), nil
 }
 
-// doCharged is do for a request that makes or removes partitions, which counts against the client's controller mutation
-// quota: from version strictSince on what is beyond it is refused. throttle is in milliseconds.
+// doCharged is like do, but charges the client's controller mutation quota (KIP-599). From version strictSince,
+// mutations above the quota are rejected. throttle is in milliseconds.
 func doCharged[T any](a *ControllerAPI, r *network.Request, strictSince int16, request func(c *controller.Controller, at controller.At) controller.Result) (reply T, throttle int32, err error) {
 	var result controller.Result
 	reply, err = do[T](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -153,9 +151,9 @@ func doCharged[T any](a *ControllerAPI, r *network.Request, strictSince int16, r
 	return reply, int32(min(result.Throttle.Milliseconds(), math.MaxInt32)), nil
 }
 
-// patience bounds how long a client's request waits to be carried out: by the timeout that it names, which is looked at
-// from a second on, or by forwardTimeout. The cluster's own nodes end their requests by themselves.
-func patience(r *network.Request) (context.Context, context.CancelFunc) {
+// withRequestTimeout returns a context with the request's timeout, clamped between one second and forwardTimeout.
+// Requests from brokers and controllers get no timeout, because their senders enforce one.
+func withRequestTimeout(r *network.Request) (context.Context, context.CancelFunc) {
 	switch r.Msg.(type) {
 	case *kmsg.BrokerRegistrationRequest, *kmsg.BrokerHeartbeatRequest, *kmsg.AlterPartitionRequest, *kmsg.AllocateProducerIDsRequest,
 		*kmsg.AssignReplicasToDirsRequest, *kmsg.ControllerRegistrationRequest:
@@ -168,7 +166,7 @@ func patience(r *network.Request) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(r.Context(), wait)
 }
 
-// faultCode and faultMessage read an item's fault, which is nil for success.
+// faultCode returns the error code of one item's result, or 0 for nil.
 func faultCode(fault *controller.Error) int16 {
 	if fault == nil {
 		return 0
@@ -207,7 +205,7 @@ func (a *ControllerAPI) describeQuorum(r *network.Request) (kmsg.Response, error
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	ctx, cancel := patience(r)
+	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
 	return a.host.DescribeQuorum(ctx, req)
 }
@@ -218,7 +216,7 @@ func (a *ControllerAPI) updateFeatures(r *network.Request) (kmsg.Response, error
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	ctx, cancel := patience(r)
+	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
 	reply, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		return c.UpdateFeatures(controller.At{Now: now, Next: next}, req), nil

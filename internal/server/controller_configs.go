@@ -9,33 +9,32 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// alteredConfig is the answer for one resource whose settings were to be altered. AlterConfigs, which replaces
-// settings, and IncrementalAlterConfigs differ in what they ask for, and not in their answers.
+// alteredConfig is the per-resource result, which is identical in AlterConfigs and IncrementalAlterConfigs.
 type alteredConfig = kmsg.IncrementalAlterConfigsResponseResource
 
-// incrementalAlterConfigs changes single settings of resources.
+// incrementalAlterConfigs changes individual settings (KIP-339).
 func (a *ControllerAPI) incrementalAlterConfigs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
 	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 	allowed := *req
 	allowed.Resources = nil
-	var places []int // of the allowed
+	var indexes []int // request indexes of the allowed resources
 	for i, resource := range req.Resources {
-		answer := askAlterConfigs(r, resource.ResourceType, resource.ResourceName)
-		a.checkDirectChange(r, &answer, incrementalOps(resource.Configs))
+		response := authorizeAlterConfigs(r, resource.ResourceType, resource.ResourceName)
+		a.checkDirectChange(r, &response, incrementalOps(resource.Configs))
 		switch {
-		case answer.ErrorCode != 0:
+		case response.ErrorCode != 0:
 		case resource.ResourceType == kmsg.ConfigResourceTypeBrokerLogger:
-			answer.ErrorCode, answer.ErrorMessage = refusal(a.alterLoggers(&resource, req.ValidateOnly))
+			response.ErrorCode, response.ErrorMessage = codeAndMessage(a.alterLoggers(&resource, req.ValidateOnly))
 		default:
-			allowed.Resources, places = append(allowed.Resources, resource), append(places, i)
+			allowed.Resources, indexes = append(allowed.Resources, resource), append(indexes, i)
 		}
-		resp.Resources = append(resp.Resources, answer)
+		resp.Resources = append(resp.Resources, response)
 	}
 	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.IncrementalAlterConfigs(at, &allowed)
 	})
-	tellOutcomes(resp.Resources, places, reply.Resources)
+	applyOutcomes(resp.Resources, indexes, reply.Resources)
 	return resp, err
 }
 
@@ -51,7 +50,7 @@ func (a *ControllerAPI) checkDirectChange(r *network.Request, result *alteredCon
 		err = view.checkBrokerChange(result.ResourceName, ops, r.Key)
 	}
 	if err != nil {
-		result.ErrorCode, result.ErrorMessage = refusal(err)
+		result.ErrorCode, result.ErrorMessage = codeAndMessage(err)
 	}
 }
 
@@ -63,62 +62,61 @@ func (a *ControllerAPI) alterLoggers(resource *kmsg.IncrementalAlterConfigsReque
 	return nodeLoggers{a.node.ID, a.node.LogLevel}.alter(resource.ResourceName, ops, validateOnly)
 }
 
-// alterConfigs replaces all settings of a resource by those given.
+// alterConfigs replaces all dynamic settings of each resource.
 func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterConfigsRequest)
 	allowed := *req
 	allowed.Resources = nil
-	var answers []alteredConfig
-	var places []int // of the allowed
+	var results []alteredConfig
+	var indexes []int // request indexes of the allowed resources
 	for i, resource := range req.Resources {
-		answer := askAlterConfigs(r, resource.ResourceType, resource.ResourceName)
-		a.checkDirectChange(r, &answer, replacingOps(resource.Configs))
-		if answer.ErrorCode == 0 {
-			allowed.Resources, places = append(allowed.Resources, resource), append(places, i)
+		response := authorizeAlterConfigs(r, resource.ResourceType, resource.ResourceName)
+		a.checkDirectChange(r, &response, replacingOps(resource.Configs))
+		if response.ErrorCode == 0 {
+			allowed.Resources, indexes = append(allowed.Resources, resource), append(indexes, i)
 		}
-		answers = append(answers, answer)
+		results = append(results, response)
 	}
 	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AlterConfigs(at, &allowed)
 	})
-	tellOutcomes(answers, places, reply.Resources)
-	return alterConfigsResponse(req, answers), err
+	applyOutcomes(results, indexes, reply.Resources)
+	return alterConfigsResponse(req, results), err
 }
 
-// askAlterConfigs is the answer for a resource before its settings are altered: with an error when the principal
-// may not do that.
-func askAlterConfigs(r *network.Request, kind kmsg.ConfigResourceType, name string) alteredConfig {
-	answer := kmsg.NewIncrementalAlterConfigsResponseResource()
-	answer.ResourceType, answer.ResourceName = kind, name
+// authorizeAlterConfigs returns the initial result for a resource, with an error code if access is denied.
+func authorizeAlterConfigs(r *network.Request, kind kmsg.ConfigResourceType, name string) alteredConfig {
+	response := kmsg.NewIncrementalAlterConfigsResponseResource()
+	response.ResourceType, response.ResourceName = kind, name
 	switch kind {
 	case kmsg.ConfigResourceTypeTopic:
 		if !authorizeTopic(r, security.AlterConfigs, name) {
-			answer.ErrorCode = kerr.TopicAuthorizationFailed.Code
+			response.ErrorCode = kerr.TopicAuthorizationFailed.Code
 		}
 	case kmsg.ConfigResourceTypeGroupConfig:
 		if !authorizeGroup(r, security.AlterConfigs, name) {
-			answer.ErrorCode = kerr.GroupAuthorizationFailed.Code
+			response.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		}
 	default:
 		if !authorizeCluster(r, security.AlterConfigs) {
-			answer.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+			response.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		}
 	}
-	return answer
+	return response
 }
 
-// tellOutcomes puts what became of the resources that were allowed into their answers, which stand at places.
-func tellOutcomes(answers []alteredConfig, places []int, outcomes []controller.AlteredResource) {
+// applyOutcomes copies each of the controller's outcomes to the result at the corresponding index.
+func applyOutcomes(results []alteredConfig, indexes []int, outcomes []controller.AlteredResource) {
 	for i, outcome := range outcomes {
-		answer := &answers[places[i]]
-		answer.ErrorCode, answer.ErrorMessage = faultCode(outcome.Err), faultMessage(outcome.Err)
+		response := &results[indexes[i]]
+		response.ErrorCode, response.ErrorMessage = faultCode(outcome.Err), faultMessage(outcome.Err)
 	}
 }
 
-func alterConfigsResponse(req *kmsg.AlterConfigsRequest, answers []alteredConfig) *kmsg.AlterConfigsResponse {
+func alterConfigsResponse(req *kmsg.AlterConfigsRequest, results []alteredConfig) *kmsg.AlterConfigsResponse {
 	resp := req.ResponseKind().(*kmsg.AlterConfigsResponse)
-	for _, answer := range answers {
-		resp.Resources = append(resp.Resources, kmsg.AlterConfigsResponseResource(answer))
+	for _, response := range results {
+		resp.Resources = append(resp.Resources, kmsg.AlterConfigsResponseResource(response))
 	}
 	return resp
 }

@@ -26,7 +26,7 @@ func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error
 		return nil, err
 	}
 	resp.BrokerEpoch = reply.BrokerEpoch
-	a.watch.heard(r.ConnID, req.BrokerID, reply.BrokerEpoch)
+	a.watch.recordContact(r.ConnID, req.BrokerID, reply.BrokerEpoch)
 	return resp, nil
 }
 
@@ -40,7 +40,7 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 	if err != nil {
 		return nil, err
 	}
-	a.watch.heard(r.ConnID, req.BrokerID, req.BrokerEpoch)
+	a.watch.recordContact(r.ConnID, req.BrokerID, req.BrokerEpoch)
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
 	return resp, nil
 }
@@ -116,8 +116,7 @@ func (a *ControllerAPI) registerController(r *network.Request) (kmsg.Response, e
 	return req.ResponseKind(), err
 }
 
-// Register has this node's own registration written, as controllers do once they know
-// the active one: here it is this node itself, which must be active.
+// Register writes this node's controller registration directly (KIP-919). This node must be the active controller.
 func (a *ControllerAPI) Register(ctx context.Context, req *kmsg.ControllerRegistrationRequest) error {
 	if a.host.Committed().MetadataVersion() < metadata.LevelControllerRecords {
 		return nil

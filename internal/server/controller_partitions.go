@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// electLeaders elects preferred leaders, or (v1, KIP-460) any live replica where there is no leader.
+// electLeaders runs preferred leader elections or, from v1, unclean elections (KIP-460).
 func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ElectLeadersRequest)
 	if !authorizeCluster(r, security.Alter) {
@@ -38,8 +38,7 @@ func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) 
 	return resp, nil
 }
 
-// alterReassignments moves partitions to other replicas, or cancels moves (KIP-455). v1 may forbid that the replication
-// factor changes (KIP-860).
+// alterReassignments starts or cancels reassignments (KIP-455). v1 can forbid replication factor changes (KIP-860).
 func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
 	if !authorizeCluster(r, security.Alter) {
@@ -67,7 +66,7 @@ func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, e
 	return resp, nil
 }
 
-// listReassignments lists the partitions that are on the move.
+// listReassignments lists the reassignments in progress.
 func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ListPartitionReassignmentsRequest)
 	if !authorizeCluster(r, security.Describe) {
@@ -95,7 +94,7 @@ func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, er
 	return resp, nil
 }
 
-// unregisterBroker removes a broker from the cluster's metadata (KIP-631): one that will not come back.
+// unregisterBroker removes a decommissioned broker's registration (KIP-631).
 func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterBrokerRequest)
 	if !authorizeCluster(r, security.Alter) {
@@ -110,7 +109,7 @@ func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, err
 	return req.ResponseKind(), nil
 }
 
-// unregisterController removes a controller that has no vote from the cluster's metadata: one that will not come back.
+// unregisterController removes the registration of a controller that is no longer a voter.
 func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterControllerRequest)
 	if !authorizeCluster(r, security.Alter) {

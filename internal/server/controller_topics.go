@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// createTopics makes topics. v5 answers with effective settings. v7 with ids. Names
-// that may not be created are answered after all others.
+// createTopics creates topics. v5 returns the effective settings and v7 the topic ids. Unauthorized topics come last in
+// the response.
 func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
 	everything := authorizeCluster(r, security.Create)
@@ -65,8 +65,8 @@ func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.Cre
 	return t
 }
 
-// deleteTopics removes topics by name, from v6 on also by id. Whoever may not
-// describe a topic learns neither its name nor whether it exists.
+// deleteTopics deletes topics by name or, from v6, by id. Without DESCRIBE permission, the response reveals neither a
+// topic's name nor whether it exists.
 func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteTopicsRequest)
 	image := a.host.Committed()
@@ -84,16 +84,16 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 		} else if topic, ok := image.TopicByID(t.TopicID); ok {
 			name = topic.Name
 		}
-		refused := kmsg.NewDeleteTopicsResponseTopic()
-		refused.Topic, refused.TopicID, refused.ErrorCode = t.Topic, t.TopicID, kerr.TopicAuthorizationFailed.Code
+		rejected := kmsg.NewDeleteTopicsResponseTopic()
+		rejected.Topic, rejected.TopicID, rejected.ErrorCode = t.Topic, t.TopicID, kerr.TopicAuthorizationFailed.Code
 		switch {
 		case name == "":
 			allowed.Topics = append(allowed.Topics, t)
 		case !authorizeTopic(r, security.Describe, name):
-			resp.Topics = append(resp.Topics, refused)
+			resp.Topics = append(resp.Topics, rejected)
 		case !authorizeTopic(r, security.Delete, name):
-			refused.Topic = &name
-			resp.Topics = append(resp.Topics, refused)
+			rejected.Topic = &name
+			resp.Topics = append(resp.Topics, rejected)
 		default:
 			allowed.Topics = append(allowed.Topics, t)
 		}
@@ -111,7 +111,7 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 	for _, deleted := range reply.Topics {
 		t := kmsg.NewDeleteTopicsResponseTopic()
 		if t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID; t.TopicID == [16]byte{} && protocolError(deleted.Err) != kerr.InvalidRequest {
-			t.Topic = &deleted.Name // asked for by name, be it the empty one
+			t.Topic = &deleted.Name // requested by name, possibly an empty one
 		}
 		t.ErrorCode, t.ErrorMessage = faultCode(deleted.Err), faultMessage(deleted.Err)
 		resp.Topics = append(resp.Topics, t)
@@ -119,7 +119,7 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 	return resp, nil
 }
 
-// createPartitions grows topics.
+// createPartitions adds partitions to topics.
 func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req

@@ -16,15 +16,15 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// addVoter makes a controller a voter (KIP-853). It must run and answer as who the request says, so that a mistyped id
-// does not cost the quorum its majority. It is answered when the change is committed, also where v1 would do with less.
+// addVoter adds a controller to the quorum (KIP-853). The controller must be reachable and confirm its identity, so
+// that a mistyped id cannot break the majority. The response always waits for the commit.
 func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AddRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
 	}
 	if !slices.ContainsFunc(req.Listeners, func(l kmsg.AddRaftVoterRequestListener) bool { return l.Name == r.Listener }) {
-		return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: "the voter names no address for the listener " + r.Listener}
+		return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: "the voter has no endpoint for listener " + r.Listener}
 	}
 	voter := quorum.Voter{VoterID: req.VoterID, VoterDirectoryID: req.VoterDirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	for _, l := range req.Listeners {
@@ -43,7 +43,7 @@ func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	return req.ResponseKind(), a.host.AddVoter(ctx, voter)
 }
 
-// removeVoter takes a voter's vote away, alive or not.
+// removeVoter removes a controller from the quorum, whether or not it is running.
 func (a *ControllerAPI) removeVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RemoveRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
@@ -66,7 +66,7 @@ func (a *ControllerAPI) mayChangeVoters(r *network.Request, clusterID *string, i
 	case !a.host.Status().Active:
 		return quorum.ErrNotLeaderOrFollower
 	case id < 0 || dir == kafka.UUID{}:
-		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter has a node id and a directory id"}
+		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter requires a node id and a directory id"}
 	}
 	return nil
 }

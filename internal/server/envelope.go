@@ -13,9 +13,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// envelope answers a request that a broker forwards on behalf of a client
-// (KIP-590): it is authorized as from that client, and its answer travels back
-// whole.
+// envelope handles a request forwarded by a broker (KIP-590). The inner request is authorized as the original client,
+// and its encoded response is returned in the envelope.
 func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.EnvelopeRequest)
 	data, err := a.openEnvelope(r, req)
@@ -43,19 +42,19 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
-	answer, err := a.forwardable[inner.Key](a, inner)
+	response, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
-		return nil, kerr.UnsupportedVersion // which ends the client's connection
+		return nil, kerr.UnsupportedVersion // makes the broker close the client's connection
 	}
 	if err != nil {
 		if wrong := protocolError(err); wrong == kerr.NotController || wrong == kerr.NotLeaderForPartition {
-			return nil, kerr.NotController // said outside, so that the broker looks for the controller and sends the request again
+			return nil, kerr.NotController // as an envelope error, so the broker retries at the new controller
 		}
-		answer = failedResponse(inner.Msg, err)
+		response = failedResponse(inner.Msg, err)
 	}
-	answer.SetVersion(inner.Version)
-	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, answer.IsFlexible())
-	return answer.AppendTo(data), nil
+	response.SetVersion(inner.Version)
+	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
+	return response.AppendTo(data), nil
 }
 
 // decodePrincipal reads DefaultPrincipalData, version 0.

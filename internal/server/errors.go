@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// sentinel maps errors that are compared by identity.
+// sentinels maps sentinel errors to protocol errors. The first match wins.
 var sentinels = []struct {
 	err  error
 	code *kerr.Error
@@ -35,7 +35,7 @@ var sentinels = []struct {
 	{core.ErrDuplicatePartition, kerr.InvalidRequest},
 	{core.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
 	{core.ErrPolicyViolation, kerr.PolicyViolation},
-	{core.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as Kafka: every client takes it for a reason to try again
+	{core.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as in Kafka: all clients retry it
 	{core.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
 	{core.ErrClosed, kerr.NotLeaderForPartition},
 	{replica.ErrReplicaNotHere, kerr.ReplicaNotAvailable},
@@ -89,7 +89,7 @@ var sentinels = []struct {
 	{txn.ErrInvalidRequest, kerr.InvalidRequest},
 	{txn.ErrInvalidTransactionTimeout, kerr.InvalidTransactionTimeout},
 	{txn.ErrInvalidTxnState, kerr.InvalidTxnState},
-	{txn.ErrNoProducerID, kerr.CoordinatorLoadInProgress}, // retriable: the controller did not answer in time
+	{txn.ErrNoProducerID, kerr.CoordinatorLoadInProgress}, // retriable: the controller timed out
 	{txn.ErrProducerFenced, kerr.ProducerFenced},
 	{txn.ErrTooManyIDs, kerr.PolicyViolation},
 	{txn.ErrTransactionAbortable, kerr.TransactionAbortable},
@@ -154,8 +154,8 @@ var sentinels = []struct {
 	{context.DeadlineExceeded, kerr.RequestTimedOut},
 }
 
-// protocolError turns a typed error into the protocol's. It is the one table from
-// ours to Kafka's: no other package knows a code. nil is nil.
+// protocolError maps an internal error to a Kafka error. It returns nil for nil, and UNKNOWN_SERVER_ERROR for an
+// unmapped error.
 func protocolError(err error) *kerr.Error {
 	if err == nil {
 		return nil
@@ -204,7 +204,7 @@ func protocolError(err error) *kerr.Error {
 	return kerr.UnknownServerError
 }
 
-// errorCode is protocolError as a number; 0 for nil.
+// errorCode returns the code of protocolError(err), or 0 for nil.
 func errorCode(err error) int16 {
 	if e := protocolError(err); e != nil {
 		return e.Code
@@ -212,11 +212,12 @@ func errorCode(err error) int16 {
 	return 0
 }
 
-// ErrorCode is the table as a function, for parts that fill in answers themselves.
+// ErrorCode returns the Kafka error code for err, or 0 for nil. It is passed to packages that build responses
+// themselves.
 func ErrorCode(err error) int16 { return errorCode(err) }
 
-// storageErrorBefore is code, unless that is KAFKA_STORAGE_ERROR and the request is of a version whose clients need not
-// know it (KIP-112): NOT_LEADER_OR_FOLLOWER makes them look again and retry.
+// storageErrorBefore replaces KAFKA_STORAGE_ERROR with the retriable NOT_LEADER_OR_FOLLOWER for request versions below
+// known (KIP-112).
 func storageErrorBefore(known, version int16, code int16) int16 {
 	if code == kerr.KafkaStorageError.Code && version < known {
 		return kerr.NotLeaderForPartition.Code

@@ -26,12 +26,10 @@ func fetchCost(r *network.Request) int64 {
 	return int64(network.RequestCost + r.Size + entries*network.PartitionCost)
 }
 
-// handleFetch reads records for one Fetch. They stay in their files until the answer
-// is on the socket.
+// handleFetch serves a Fetch request. The response refers to ranges of segment files, which stay open until it is sent.
 //
-// v5 log start offset. v7 sessions (KIP-227). v9 leader epoch. v10 zstd. v11 rack and
-// preferred replica. v12 flexible, last fetched epoch and diverging epoch. v13 topic ids.
-// v15 replica state. v16 leaders' addresses (KIP-951).
+// Versions: v5 log start offset; v7 sessions (KIP-227); v9 leader epoch; v10 zstd; v11 rack and preferred replica; v12
+// last fetched epoch and diverging epoch; v13 topic ids; v15 replica state; v16 leader endpoints (KIP-951).
 func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	req := r.Fetch
 	sessions := a.sessions
@@ -66,19 +64,19 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	return network.ReplySegments(frame, release)
 }
 
-// fetch fills the answer. Its records stay in their files until release.
+// fetch fills resp. The segment files that it refers to stay valid until release is called.
 func (a *brokerAPI) fetch(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
-	targets, refused := a.admitFetch(r, req, session)
+	targets, rejected := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes), MaxWait: time.Duration(req.MaxWaitMillis) * time.Millisecond,
 		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
 	}
-	if len(refused) > 0 {
-		query.MaxWait = 0 // an error is news: it does not wait for records of others
+	if len(rejected) > 0 {
+		query.MaxWait = 0 // return errors without waiting for other partitions
 	}
 	result := a.Replicas.Fetch(r.Context(), query)
-	a.fetchResponse(r, req, resp, session, refused, result)
+	a.fetchResponse(r, req, resp, session, rejected, result)
 	return result.Release
 }
 
@@ -94,12 +92,12 @@ func sessionErrorCode(err error) int16 {
 	return kerr.UnknownServerError.Code
 }
 
-// admitFetch resolves topics and asks the authorizer. What it refuses is answered
-// beside what replicas answer, in the order of the request.
+// admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
+// by target index.
 func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
 	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
-	refused := map[int]error{}
+	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
 		t := &session.targets[i]
@@ -107,22 +105,22 @@ func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, sessi
 		if t.topicID != ([16]byte{}) {
 			topic, ok := image.TopicByID(t.topicID)
 			if ok && t.name != topic.Name {
-				session.named(t, topic.Name)
+				session.setTopicName(t, topic.Name)
 			}
-			name = t.name // of a session whose topic was deleted: the error is that of the partition, or of its successor's id
+			name = t.name // a session keeps the name of a deleted topic
 		}
 		switch {
 		case clusterDenied:
-			refused[i] = kerr.TopicAuthorizationFailed
+			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
-			refused[i] = kerr.UnknownTopicID
+			rejected[i] = kerr.UnknownTopicID
 		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
-			refused[i] = kerr.TopicAuthorizationFailed
-		case req.Version < zstdFetch && req.ReplicaID < 0 && a.packsZstd(image, name):
-			refused[i] = kerr.UnsupportedCompressionType
+			rejected[i] = kerr.TopicAuthorizationFailed
+		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
+			rejected[i] = kerr.UnsupportedCompressionType
 		default:
 			if _, ok := image.Partition(name, t.partition); !ok {
-				refused[i] = kerr.UnknownTopicOrPartition
+				rejected[i] = kerr.UnknownTopicOrPartition
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
@@ -131,34 +129,33 @@ func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, sessi
 			})
 		}
 	}
-	return admitted, refused
+	return admitted, rejected
 }
 
-// zstdFetch is the first version whose clients are taken to know zstd.
+// zstdFetch is the first Fetch version that supports zstd (KIP-110).
 const zstdFetch = 10
 
-// packsZstd says whether a topic's records are all packed with zstd, which older clients cannot read. What producers
-// packed so by themselves, into other topics, is passed on as it is.
-func (a *brokerAPI) packsZstd(image *metadata.Image, topic string) bool {
+// usesZstd reports whether the topic has compression.type=zstd. Batches that producers compressed with zstd in other
+// topics are not detected.
+func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
 	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
 	return layers(image, a.Config, a.ID).Topic(stored).String("compression.type") == "zstd"
 }
 
-// fetchResponse lays out the answer, partitions of one topic that follow each other
-// together.
-func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, refused map[int]error, result *replica.FetchResult) {
+// fetchResponse builds the response, grouping consecutive partitions of the same topic.
+func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error, result *replica.FetchResult) {
 	resp.SessionID = session.sessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
 	for i := range session.targets {
 		t := &session.targets[i]
 		p := emptyFetchPartition(t.partition)
-		if err := refused[i]; err != nil {
+		if err := rejected[i]; err != nil {
 			p.ErrorCode = errorCode(err)
 		} else {
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
 			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 {
-				a.tellOutOfRange(r, result.Partitions[next].Err)
+				a.recordOutOfRange(r, result.Partitions[next].Err)
 			}
 			next++
 		}
@@ -220,8 +217,7 @@ func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedT
 	return aborted
 }
 
-// currentLeader is the leader that an error knows of: those of a wrong or fenced
-// leader carry it.
+// currentLeader returns the leader hint in a not-leader or fenced-epoch error.
 func currentLeader(err error) (core.LeaderAndEpoch, bool) {
 	var elsewhere *core.NotLeaderOrFollowerError
 	var fenced *core.FencedLeaderEpochError

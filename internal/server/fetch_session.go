@@ -13,27 +13,26 @@ import (
 // Errors of fetch sessions (KIP-227, KIP-516).
 var (
 	errSessionNotFound     = errors.New("fetch session not found")
-	errSessionEpochInvalid = errors.New("fetch session epoch is not the expected one")
-	errSessionTopicID      = errors.New("fetch session was begun with topic names and continued with ids, or the reverse")
+	errSessionEpochInvalid = errors.New("invalid fetch session epoch")
+	errSessionTopicID      = errors.New("fetch session mixes topic names and topic ids")
 )
 
 const (
-	finalSessionEpoch   int32 = -1 // this fetch belongs to no session, and ends the one named
-	initialSessionEpoch int32 = 0  // this fetch asks for a new session
+	finalSessionEpoch   int32 = -1 // closes the named session; creates none
+	initialSessionEpoch int32 = 0  // requests a new session
 )
 
-// fetchKey names a partition of a session: by topic id from version 13 on, by name
-// before.
+// fetchKey identifies a session partition, by topic id from v13 and by topic name before.
 type fetchKey struct {
 	topic     string
 	topicID   [16]byte
 	partition int32
 }
 
-// fetchTarget is one partition to fetch, and where from.
+// fetchTarget is one partition to fetch and its fetch position.
 type fetchTarget struct {
 	fetchKey
-	name               string // of a topic named by id: its name as last known, empty while none was
+	name               string // last known name for topicID; may be empty
 	currentLeaderEpoch int32
 	fetchOffset        int64
 	lastFetchedEpoch   int32
@@ -41,8 +40,7 @@ type fetchTarget struct {
 	maxBytes           int32
 }
 
-// sentState is what the last answer of a session said of a partition; an
-// incremental answer leaves out what has not changed. Unsent values are below -1.
+// sentState is the partition state in the session's last response. Incremental responses omit unchanged partitions.
 type sentState struct {
 	highWatermark  int64
 	logStartOffset int64
@@ -51,20 +49,19 @@ type sentState struct {
 
 var neverSent = sentState{highWatermark: -2, logStartOffset: -2}
 
-// fetchSession remembers the partitions a fetcher wants, in the order in which
-// they are served next. It is used under its mutex.
+// fetchSession holds a fetcher's partitions in the order in which they will be served.
 type fetchSession struct {
 	id       int32
 	follower bool
 	byID     bool // topics are named by id
 	created  time.Time
 	lastUsed time.Time
-	size     int // partitions when it was last looked at, for eviction
-	held     int // its share of the sessions' memory, in bytes
+	size     int // partition count, for eviction
+	held     int // bytes charged to fetchSessions.memory
 
-	mu         sync.Mutex // taken before that of the sessions
+	mu         sync.Mutex // guards the fields below; taken before fetchSessions.mu
 	epoch      int32      // expected in the next request
-	memory     int        // about what its partitions take, in bytes
+	memory     int        // estimated bytes of the partitions
 	order      *list.List
 	partitions map[fetchKey]*list.Element
 }
@@ -74,38 +71,38 @@ type sessionPartition struct {
 	sent   sentState
 }
 
-// partitionMemory is about what a session keeps of one partition, its topic's name left out.
+// partitionMemory estimates the bytes per session partition, excluding the topic name.
 const partitionMemory = 256
 
-// fetchSessions holds the sessions of this broker, at most slots of them
-// (max.incremental.fetch.session.cache.slots) in maxMemory bytes (max.incremental.fetch.session.cache.bytes): whoever
-// finds no room is served without a session. Safe for concurrent use.
+// fetchSessions is the fetch session cache, limited by max.incremental.fetch.session.cache.slots and .bytes. When it is
+// full, fetchers are served without a session. It is safe for concurrent use.
 type fetchSessions struct {
 	slots      int
 	maxMemory  int
-	evictAfter time.Duration // a session idle for so long may be evicted by any newcomer
+	evictAfter time.Duration // idle time after which a session can be evicted
 	now        func() time.Time
 
 	mu       sync.Mutex
 	sessions map[int32]*fetchSession
-	memory   int // sum of what the sessions hold
-	evicted  int // sessions that made room for others, ever
+	memory   int // bytes held by all sessions
+	evicted  int // total evictions
 }
 
 func newFetchSessions(slots, maxMemory int, now func() time.Time) *fetchSessions {
 	return &fetchSessions{slots: slots, maxMemory: maxMemory, evictAfter: 2 * time.Minute, now: now, sessions: map[int32]*fetchSession{}}
 }
 
-// fetchContext is one fetch on its way: what to read, and how to put the answer.
+// fetchContext holds the partitions and the session of one Fetch request.
 type fetchContext struct {
 	targets []fetchTarget
-	session *fetchSession // nil when this fetch belongs to none
-	// incremental: partitions with nothing new are left out of the answer.
+	session *fetchSession // nil for a sessionless fetch
+	// incremental omits unchanged partitions from the response.
 	incremental bool
 	sessionID   int32
 }
 
-// begin finds out what a Fetch asks for. The errors are answered at the top level.
+// begin creates, resumes or closes the request's session and resolves the partitions to fetch. Its errors are top-level
+// errors of the response.
 func (c *fetchSessions) begin(req *kmsg.FetchRequest) (*fetchContext, error) {
 	byID := req.Version >= 13
 	switch {
@@ -180,8 +177,7 @@ func (c *fetchSessions) removeLocked(s *fetchSession) {
 	c.memory -= s.held
 }
 
-// create makes a session, or returns nil when there is no room: the fetcher is then
-// served without one.
+// create adds a session, or returns nil if the cache is full.
 func (c *fetchSessions) create(targets []fetchTarget, follower, byID bool) *fetchSession {
 	if len(targets) == 0 {
 		return nil
@@ -197,7 +193,7 @@ func (c *fetchSessions) create(targets []fetchTarget, follower, byID bool) *fetc
 	defer c.mu.Unlock()
 	now := c.now()
 	s.created, s.lastUsed, s.held = now, now, s.memory
-	if !c.roomLocked(s, now) {
+	if !c.evictForLocked(s, now) {
 		return nil
 	}
 	c.memory += s.held
@@ -208,10 +204,9 @@ func (c *fetchSessions) create(targets []fetchTarget, follower, byID bool) *fetc
 	return s
 }
 
-// roomLocked makes room for next: in memory by evicting idle sessions, and among the
-// slots by evicting one session, an idle one, or one that matters less. Followers
-// matter more than consumers, larger sessions more than smaller.
-func (c *fetchSessions) roomLocked(next *fetchSession, now time.Time) bool {
+// evictForLocked evicts sessions until next fits, and reports whether it does. Only idle sessions are evicted for
+// memory. For a slot, followers also take priority over consumers, and larger sessions over smaller ones.
+func (c *fetchSessions) evictForLocked(next *fetchSession, now time.Time) bool {
 	if c.slots <= 0 {
 		return false
 	}
@@ -247,7 +242,7 @@ func (c *fetchSessions) roomLocked(next *fetchSession, now time.Time) bool {
 	return true
 }
 
-// oldestLocked is the session that was not used for the longest time, nil if there is none.
+// oldestLocked returns the least recently used session, or nil.
 func (c *fetchSessions) oldestLocked() *fetchSession {
 	var oldest *fetchSession
 	for _, s := range c.sessions {
@@ -265,7 +260,7 @@ func less(a, b *fetchSession) bool {
 	return a.size < b.size
 }
 
-// resume takes the next fetch of a session: what it adds, changes and forgets.
+// resume applies an incremental fetch's added, changed and forgotten partitions to its session.
 func (c *fetchSessions) resume(req *kmsg.FetchRequest, byID bool) (*fetchContext, error) {
 	c.mu.Lock()
 	s := c.sessions[req.SessionID]
@@ -306,13 +301,13 @@ func (c *fetchSessions) resume(req *kmsg.FetchRequest, byID bool) (*fetchContext
 		s.epoch = 1
 	}
 	if !c.resize(s, len(ctx.targets)) {
-		return nil, errSessionNotFound // its fetcher begins anew
+		return nil, errSessionNotFound // the fetcher falls back to a full fetch
 	}
 	return ctx, nil
 }
 
-// named keeps the name of a topic that the fetcher names by id, so that the session still knows it when the topic is gone.
-func (c *fetchContext) named(t *fetchTarget, name string) {
+// setTopicName stores the name for a topic id, so that the session still has it after the topic is deleted.
+func (c *fetchContext) setTopicName(t *fetchTarget, name string) {
 	t.name = name
 	if c.session == nil {
 		return
@@ -324,13 +319,13 @@ func (c *fetchContext) named(t *fetchTarget, name string) {
 	}
 }
 
-// resize takes note of a session, which is locked, that has grown or shrunk. One that has outgrown the memory
-// is removed.
+// resize updates the memory charged to s, which must be locked. If the cache limit is exceeded, it removes s and
+// returns false.
 func (c *fetchSessions) resize(s *fetchSession, size int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sessions[s.id] != s {
-		return true // evicted meanwhile: this fetch is its last
+		return true // evicted concurrently; this fetch still completes
 	}
 	c.memory += s.memory - s.held
 	s.size, s.held = size, s.memory
@@ -341,15 +336,14 @@ func (c *fetchSessions) resize(s *fetchSession, size int) bool {
 	return true
 }
 
-// put adds a partition, or changes where it is read from. What a consumer was told
-// before stays told, but a partition that is added again starts anew.
+// put adds a partition or updates its fetch position. An update keeps the sent state for consumers only.
 func (s *fetchSession) put(t fetchTarget) {
 	if e := s.partitions[t.fetchKey]; e != nil {
 		known := e.Value.(*sessionPartition)
 		t.name = known.target.name
 		known.target = t
 		if s.follower {
-			known.sent = neverSent // it takes nothing from an answer that made it cut, or that a new leader epoch overtook
+			known.sent = neverSent // it may have discarded the last response (truncation, new epoch)
 		}
 		return
 	}
@@ -373,19 +367,18 @@ func (s *fetchSession) targets() []fetchTarget {
 	return targets
 }
 
-// fetched is what an answer would say of one partition.
+// fetched summarizes the fetch result of one partition.
 type fetched struct {
 	key            fetchKey
 	bytes          int
 	failed         bool
-	redirected     bool // a preferred replica or a diverging epoch is named
+	redirected     bool // has a preferred read replica or a diverging epoch
 	highWatermark  int64
 	logStartOffset int64
 }
 
-// include decides whether the answer names this partition, and remembers what it
-// says. Partitions that had records go to the end of the line, so that in a
-// crowded answer the others come first next time.
+// include reports whether the response must contain the partition, and updates its sent state. A partition that
+// returned records moves to the end of the session, so that the response size limit cannot starve the others.
 func (ctx *fetchContext) include(f fetched) bool {
 	if ctx.session == nil {
 		return true
@@ -395,7 +388,7 @@ func (ctx *fetchContext) include(f fetched) bool {
 	defer s.mu.Unlock()
 	e := s.partitions[f.key]
 	if e == nil {
-		return !ctx.incremental // forgotten meanwhile
+		return !ctx.incremental // removed concurrently
 	}
 	p := e.Value.(*sessionPartition)
 	next := sentState{highWatermark: f.highWatermark, logStartOffset: f.logStartOffset, failed: f.failed}

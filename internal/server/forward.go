@@ -15,30 +15,30 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// forwardTimeout bounds how long a request waits for a controller to take it.
+// forwardTimeout bounds the wait for the active controller.
 const forwardTimeout = 60 * time.Second
 
-// forward hands a request to the active controller and passes its answer on as it is:
-// the correlation id inside is the client's own.
+// forward sends a request to the active controller and relays the encoded response, which already has the client's
+// correlation id (KIP-590).
 func (a *brokerAPI) forward(r *network.Request) network.Response {
-	answer, err := a.askController(r, r.Frame())
+	response, err := a.forwardFrame(r, r.Frame())
 	if err != nil {
 		return notForwarded(r, err)
 	}
-	if err := r.AwaitSending(int64(len(answer))); err != nil {
+	if err := r.AwaitSending(int64(len(response))); err != nil {
 		return network.CloseConnection(err)
 	}
-	frame := kbin.AppendInt32(make([]byte, 0, 4+len(answer)), int32(len(answer)))
-	frame = append(frame, answer...)
-	return network.ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, answer))
+	frame := kbin.AppendInt32(make([]byte, 0, 4+len(response)), int32(len(response)))
+	frame = append(frame, response...)
+	return network.ReplySegments(wire.Segments{List: []wire.Segment{{Bytes: frame}}, Total: len(frame)}, nil).Muting(mutationThrottle(r, response))
 }
 
-// mutationThrottle is how long an answer tells the client to wait: of those that the controller mutation quota concerns,
-// all of which begin with it.
-func mutationThrottle(r *network.Request, answer []byte) time.Duration {
+// mutationThrottle returns the throttle time of an encoded response to an API under the controller mutation quota. It
+// is the first field in all of them.
+func mutationThrottle(r *network.Request, response []byte) time.Duration {
 	switch kmsg.Key(r.Key) {
 	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions:
-		_, body, err := wire.DecodeResponseHeader(answer, r.Key, r.Msg.IsFlexible())
+		_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
 		if err != nil || len(body) < 4 {
 			return 0
 		}
@@ -47,25 +47,24 @@ func mutationThrottle(r *network.Request, answer []byte) time.Duration {
 	return 0
 }
 
-// askController hands the frame of a request, from its header on, to the active
-// controller, as from the client that sent r.
-func (a *brokerAPI) askController(r *network.Request, frame []byte) ([]byte, error) {
+// forwardFrame sends an encoded request, without its size prefix, to the active controller on behalf of r's client.
+func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), forwardTimeout)
 	defer cancel()
 	before := a.image()
-	answer, err := a.Broker.Forward(ctx, broker.Forwarded{
+	response, err := a.Broker.Forward(ctx, broker.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	})
 	if err == nil {
-		recordForwardedChanges(r, before, answer)
+		recordForwardedChanges(r, before, response)
 	}
-	return answer, err
+	return response, err
 }
 
-// notForwarded answers a request that no controller took, in the request's own form.
+// notForwarded returns the error response for a request that could not be forwarded.
 func notForwarded(r *network.Request, err error) network.Response {
 	if errors.Is(err, broker.ErrVersionUnknownToController) {
-		return network.CloseConnection(err) // the client must learn the versions anew
+		return network.CloseConnection(err) // makes the client renegotiate API versions
 	}
 	if errors.Is(err, broker.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
 		err = kerr.RequestTimedOut

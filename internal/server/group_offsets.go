@@ -14,19 +14,19 @@ import (
 // by id.
 const offsetsByID = 10
 
-// offsetCommit stores offsets with the epoch the committer gives. What the checks
-// here refuse is answered beside what the group answers, in the request's order.
+// offsetCommit stores offsets with the client's leader epochs. The response merges local validation errors with the
+// coordinator's results, in request order.
 //
-// v6 leader epoch. v7 instance id. v8 flexible. v9 member epochs. v10 topic ids.
+// Versions: v6 leader epoch; v7 instance id; v9 member epoch; v10 topic ids.
 func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitRequest) *kmsg.OffsetCommitResponse {
 	image := a.image()
 	groupAllowed := authorizeGroup(r, security.Read, req.Group)
-	refused := make([][]error, len(req.Topics))
+	rejected := make([][]error, len(req.Topics))
 	admitted := *req
 	admitted.Topics = nil
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		refused[i] = make([]error, len(topic.Partitions))
+		rejected[i] = make([]error, len(topic.Partitions))
 		known, found := topicByIDOrName(image, req.Version >= offsetsByID, topic.TopicID, topic.Topic)
 		kept := kmsg.NewOffsetCommitRequestTopic()
 		if found {
@@ -37,7 +37,7 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 			if !groupAllowed {
 				err = kerr.GroupAuthorizationFailed
 			}
-			if refused[i][k] = err; err == nil {
+			if rejected[i][k] = err; err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
 			}
 		}
@@ -56,7 +56,7 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 		for k := range req.Topics[i].Partitions {
 			p := kmsg.NewOffsetCommitResponseTopicPartition()
 			p.Partition = req.Topics[i].Partitions[k].Partition
-			if err := refused[i][k]; err != nil {
+			if err := rejected[i][k]; err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.ErrorCode = errorCode(results[0])
@@ -69,8 +69,8 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 	return resp
 }
 
-// admitOffset says whether an offset of a partition may be committed. The topic is named by its id or its name; known is
-// the one that was found.
+// admitOffset returns an error unless the partition exists and the client may read it. known and found are the result
+// of topicByIDOrName.
 func (a *brokerAPI) admitOffset(r *network.Request, byID bool, name string, known *metadata.Topic, found bool, partition int32) error {
 	if byID {
 		if !found {
@@ -90,7 +90,7 @@ func (a *brokerAPI) admitOffset(r *network.Request, byID bool, name string, know
 	return nil
 }
 
-// commitAdmitted commits what passed the checks; the results are flat, in order.
+// commitAdmitted commits validated offsets and returns one result per partition, in request order.
 func (a *brokerAPI) commitAdmitted(r *network.Request, req *kmsg.OffsetCommitRequest) []error {
 	var results []error
 	reply, err := a.Groups.OffsetCommit(r.Context(), req)
@@ -106,11 +106,11 @@ func (a *brokerAPI) commitAdmitted(r *network.Request, req *kmsg.OffsetCommitReq
 	return results
 }
 
-// offsetFetch reads committed offsets. A group that is loading, or lives elsewhere,
-// is an error in every version: never "no offset".
+// offsetFetch returns committed offsets. A loading or wrong coordinator returns an error in every version, never "no
+// offset", which would reset the consumer.
 //
-// v2 all topics, error of the group. v5 leader epoch. v7 require stable. v8 several
-// groups. v9 member epoch. v10 topic ids.
+// Versions: v2 all topics and group-level error; v5 leader epoch; v7 require stable; v8 multiple groups; v9 member
+// epoch; v10 topic ids.
 func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
 	if req.RequireStable {
@@ -118,10 +118,10 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 	}
 	if req.Version >= 8 {
 		for i := range req.Groups {
-			asked := &req.Groups[i]
-			fetched := a.fetchGroup(r, req, asked.Group, &group.Fetcher{MemberID: asked.MemberID, Epoch: asked.MemberEpoch}, asked.Topics == nil, asked.Topics)
+			requested := &req.Groups[i]
+			fetched := a.fetchGroup(r, req, requested.Group, &group.Fetcher{MemberID: requested.MemberID, Epoch: requested.MemberEpoch}, requested.Topics == nil, requested.Topics)
 			out := kmsg.NewOffsetFetchResponseGroup()
-			out.Group, out.ErrorCode, out.Topics = asked.Group, fetched.code, fetched.topics
+			out.Group, out.ErrorCode, out.Topics = requested.Group, fetched.code, fetched.topics
 			if !r.Reserve(&out) {
 				return resp
 			}
@@ -129,16 +129,16 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 		}
 		return resp
 	}
-	asked := make([]kmsg.OffsetFetchRequestGroupTopic, len(req.Topics))
+	requested := make([]kmsg.OffsetFetchRequestGroupTopic, len(req.Topics))
 	for i := range req.Topics {
-		asked[i].Topic, asked[i].Partitions = req.Topics[i].Topic, req.Topics[i].Partitions
+		requested[i].Topic, requested[i].Partitions = req.Topics[i].Topic, req.Topics[i].Partitions
 	}
-	fetched := a.fetchGroup(r, req, req.Group, nil, req.Topics == nil && req.Version >= 2, asked)
+	fetched := a.fetchGroup(r, req, req.Group, nil, req.Topics == nil && req.Version >= 2, requested)
 	resp.ErrorCode = fetched.code
 	topics := fetched.topics
 	if fetched.code != 0 {
-		// Clients that read no error of the group look for it in the partitions.
-		topics = failedOffsets(asked, fetched.code)
+		// Old clients ignore the group-level error, so repeat it for each partition.
+		topics = failedOffsets(requested, fetched.code)
 	}
 	resp.Topics = make([]kmsg.OffsetFetchResponseTopic, 0, len(topics))
 	for _, topic := range topics {
@@ -165,8 +165,8 @@ func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest,
 		return fetchedOffsets{kerr.GroupAuthorizationFailed.Code, empty}
 	}
 	image := a.image()
-	ask := group.FetchRequest{Group: groupID, All: all, From: from}
-	var refused []kmsg.OffsetFetchRequestGroupTopic
+	query := group.FetchRequest{Group: groupID, All: all, From: from}
+	var rejected []kmsg.OffsetFetchRequestGroupTopic
 	var why []int16
 	for _, topic := range topics {
 		known, found := topicByIDOrName(image, req.Version >= offsetsByID, topic.TopicID, topic.Topic)
@@ -176,21 +176,21 @@ func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest,
 		}
 		switch {
 		case req.Version >= offsetsByID && !found:
-			refused, why = append(refused, topic), append(why, kerr.UnknownTopicID.Code)
+			rejected, why = append(rejected, topic), append(why, kerr.UnknownTopicID.Code)
 		case !authorizeTopic(r, security.Describe, name):
-			refused, why = append(refused, topic), append(why, kerr.TopicAuthorizationFailed.Code)
+			rejected, why = append(rejected, topic), append(why, kerr.TopicAuthorizationFailed.Code)
 		default:
-			ask.Topics = append(ask.Topics, group.FetchTopic{Topic: name, TopicID: id, Partitions: topic.Partitions})
+			query.Topics = append(query.Topics, group.FetchTopic{Topic: name, TopicID: id, Partitions: topic.Partitions})
 		}
 	}
-	reply, err := a.Groups.OffsetFetch(r.Context(), ask, req.RequireStable)
+	reply, err := a.Groups.OffsetFetch(r.Context(), query, req.RequireStable)
 	if err == nil {
 		err = reply.Err
 	}
 	if err != nil {
 		code := errorCode(err)
 		if req.RequireStable && code == kerr.CoordinatorNotAvailable.Code {
-			// Old consumers know how to look for another coordinator, but not how to wait for this one.
+			// Old consumers retry NOT_COORDINATOR here, but not COORDINATOR_NOT_AVAILABLE.
 			code = kerr.NotCoordinator.Code
 		}
 		return fetchedOffsets{code, empty}
@@ -214,8 +214,8 @@ func (a *brokerAPI) fetchGroup(r *network.Request, req *kmsg.OffsetFetchRequest,
 		}
 		out = append(out, t)
 	}
-	for i := range refused {
-		out = append(out, failedOffsets(refused[i:i+1], why[i])...)
+	for i := range rejected {
+		out = append(out, failedOffsets(rejected[i:i+1], why[i])...)
 	}
 	return fetchedOffsets{0, out}
 }
@@ -245,7 +245,7 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 		return resp
 	}
 	image := a.image()
-	refused := func(topic string, partition int32) error {
+	rejected := func(topic string, partition int32) error {
 		if !authorizeTopic(r, security.Read, topic) {
 			return kerr.TopicAuthorizationFailed
 		}
@@ -260,7 +260,7 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 		kept := kmsg.NewOffsetDeleteRequestTopic()
 		kept.Topic = req.Topics[i].Topic
 		for _, p := range req.Topics[i].Partitions {
-			if refused(kept.Topic, p.Partition) == nil {
+			if rejected(kept.Topic, p.Partition) == nil {
 				kept.Partitions = append(kept.Partitions, p)
 			}
 		}
@@ -285,10 +285,10 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 	for i := range req.Topics {
 		out := kmsg.NewOffsetDeleteResponseTopic()
 		out.Topic = req.Topics[i].Topic
-		for _, asked := range req.Topics[i].Partitions {
+		for _, requested := range req.Topics[i].Partitions {
 			p := kmsg.NewOffsetDeleteResponseTopicPartition()
-			p.Partition = asked.Partition
-			if err := refused(out.Topic, asked.Partition); err != nil {
+			p.Partition = requested.Partition
+			if err := rejected(out.Topic, requested.Partition); err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.ErrorCode = errorCode(results[0])

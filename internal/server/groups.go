@@ -20,10 +20,8 @@ const (
 	transactionCoordinator int8 = 1
 )
 
-// findCoordinator names the broker that leads a key's partition of the internal
-// topic, and has the topic created when it is missing.
-//
-// v1 key types, error message. v4 several keys (KIP-699).
+// findCoordinator returns the leader of the key's internal topic partition, and triggers creation of a missing topic.
+// v1 adds key types; v4 adds multiple keys (KIP-699).
 func (a *brokerAPI) findCoordinator(r *network.Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	if req.Version >= 4 {
@@ -87,10 +85,10 @@ func (a *brokerAPI) coordinatorOf(r *network.Request, kind int8, key string) kms
 	return out
 }
 
-// joinGroup parks a member until its join phase ends.
+// joinGroup blocks until the join phase of the rebalance completes.
 //
-// v2 throttle time. v4 MEMBER_ID_REQUIRED (KIP-394). v5 static members (KIP-345). v7
-// protocol type, null protocol. v8 reason. v9 the leader may skip the assignment.
+// Versions: v4 MEMBER_ID_REQUIRED (KIP-394); v5 static members (KIP-345); v7 protocol type and nullable protocol; v8
+// reason; v9 skip assignment.
 func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
 	resp := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	resp.Generation = -1
@@ -119,8 +117,7 @@ func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *k
 	return resp
 }
 
-// syncGroup gives a member its assignment, once the leader has sent it. v5 checks
-// the protocol.
+// syncGroup returns a member's assignment once the group leader has sent it. v5 also validates the protocol.
 func (a *brokerAPI) syncGroup(r *network.Request, req *kmsg.SyncGroupRequest) *kmsg.SyncGroupResponse {
 	resp := req.ResponseKind().(*kmsg.SyncGroupResponse)
 	resp.MemberAssignment = []byte{}
@@ -143,8 +140,8 @@ func (a *brokerAPI) syncGroup(r *network.Request, req *kmsg.SyncGroupRequest) *k
 	return resp
 }
 
-// heartbeat keeps a member's session. While the coordinator loads, members are told
-// that all is well, as Kafka does: they would otherwise rejoin for nothing.
+// heartbeat renews a member's session. While the coordinator is loading it returns no error, as Kafka does, to avoid
+// needless rejoins.
 func (a *brokerAPI) heartbeat(r *network.Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	switch {
@@ -165,7 +162,7 @@ func (a *brokerAPI) heartbeat(r *network.Request, req *kmsg.HeartbeatRequest) *k
 	return resp
 }
 
-// leaveGroup removes members. v3 several of them, by instance id too (KIP-345).
+// leaveGroup removes members. v3 adds batches and removal by instance id (KIP-345).
 func (a *brokerAPI) leaveGroup(r *network.Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
 	resp := req.ResponseKind().(*kmsg.LeaveGroupResponse)
 	switch {
@@ -190,8 +187,7 @@ func (a *brokerAPI) leaveGroup(r *network.Request, req *kmsg.LeaveGroupRequest) 
 	return resp
 }
 
-// describeGroups shows classic groups. v3 operations. v4 instance ids. v6 says when a
-// group does not exist.
+// describeGroups describes classic groups. v3 adds authorized operations, v4 instance ids and v6 GROUP_ID_NOT_FOUND.
 func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsRequest) *kmsg.DescribeGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
 	for _, id := range req.Groups {
@@ -234,8 +230,8 @@ func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsR
 	return resp
 }
 
-// listGroups lists the groups that this broker coordinates. Whoever may describe the
-// cluster sees all, others those they may describe.
+// listGroups lists the groups that this broker coordinates. Without DESCRIBE on the cluster, it lists only the groups
+// that the client may describe.
 func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 	resp.Groups = []kmsg.ListGroupsResponseGroup{}
@@ -256,7 +252,7 @@ func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) 
 	return resp
 }
 
-// deleteGroups deletes groups without members, with their offsets.
+// deleteGroups deletes empty groups and their offsets.
 func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DeleteGroupsResponse)
 	seen := map[string]bool{}
@@ -279,8 +275,7 @@ func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsReque
 	return resp
 }
 
-// topicByIDOrName finds a topic that a request of a group names: by id from version 10
-// of the offset APIs on.
+// topicByIDOrName looks up a topic by id if byID is set, and by name otherwise.
 func topicByIDOrName(image *metadata.Image, byID bool, id [16]byte, name string) (*metadata.Topic, bool) {
 	if byID {
 		return image.TopicByID(id)

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Node is what the handlers of a client listener serve: the parts of this broker.
+// Node holds the broker components that the handlers use.
 type Node struct {
 	ID        int32
 	ClusterID string
@@ -32,24 +32,23 @@ type Node struct {
 	Txn       *broker.TxnChannel
 	Ledger    *ledger.Ledger
 	Logger    *slog.Logger
-	LogLevel  *slog.LevelVar   // of Logger, as DescribeConfigs shows and AlterConfigs changes it; nil: one that nothing follows
+	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
 	Now       func() time.Time // nil: time.Now
 
 	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
 }
 
-// BrokerAPI answers on client listeners. Its handlers are registered before the node
-// is there, since its listeners must be bound before the broker can say where it is;
-// requests that come early wait for Open.
+// BrokerAPI serves broker listeners. It is created before the broker, because listeners must be bound before their
+// addresses can be registered. Early requests wait for Open.
 type BrokerAPI struct {
 	opened chan struct{}
 	node   *brokerAPI
 }
 
-// NewBrokerAPI makes an API that is not open yet.
+// NewBrokerAPI returns a BrokerAPI whose requests wait until Open is called.
 func NewBrokerAPI() *BrokerAPI { return &BrokerAPI{opened: make(chan struct{})} }
 
-// Open lets requests through to node. It is called once.
+// Open starts serving requests with node. It must be called once.
 func (b *BrokerAPI) Open(node Node) {
 	if node.Now == nil {
 		node.Now = time.Now
@@ -67,7 +66,7 @@ func (b *BrokerAPI) Open(node Node) {
 	close(b.opened)
 }
 
-// Close ends what handlers have begun of themselves, and waits for it.
+// Close stops background topic creation and waits for it.
 func (b *BrokerAPI) Close() {
 	select {
 	case <-b.opened:
@@ -91,33 +90,33 @@ func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
 type brokerAPI struct {
 	Node
 	sessions       *fetchSessions
-	brokerSessions *fetchSessions // of verified brokers, where clients cannot evict them
+	brokerSessions *fetchSessions // separate, so that clients cannot evict followers
 	creating       *topicCreation
 }
 
-// image is the metadata that this broker has applied.
+// image returns the latest metadata image that this broker has applied.
 func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 
-// internalTopics are those that clients may read but not write.
+// internalTopics lists the topics that clients may read but not write.
 var internalTopics = map[string]bool{kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true}
 
-// authorizeTopic asks whether the request's principal may do op on a topic.
+// authorizeTopic reports whether the request's principal may perform op on a topic.
 func authorizeTopic(r *network.Request, op security.Operation, topic string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Topic, Name: topic})
 }
 
-// authorizeGroup asks the same of a group.
+// authorizeGroup reports whether the request's principal may perform op on a group.
 func authorizeGroup(r *network.Request, op security.Operation, group string) bool {
 	return r.Authorize(op, security.Resource{Type: security.Group, Name: group})
 }
 
-// authorizeCluster asks the same of the cluster.
+// authorizeCluster reports whether the request's principal may perform op on the cluster.
 func authorizeCluster(r *network.Request, op security.Operation) bool {
 	return r.Authorize(op, security.TheCluster)
 }
 
-// leaderEndpoints collects, for answers that name leaders, where those listen
-// (KIP-951): so a client that was wrong need not ask for metadata.
+// leaderEndpoints collects the endpoints of the leaders named in a response, which saves the client a Metadata request
+// (KIP-951).
 type leaderEndpoints struct {
 	image    *metadata.Image
 	listener string
@@ -148,7 +147,7 @@ func (l *leaderEndpoints) add(id int32) {
 
 func rackOf(b *metadata.BrokerRegistration) *string { return b.Rack }
 
-// hostText is an address in the form in which Java prints it: /10.0.0.1.
+// hostText formats an address as Java does: /10.0.0.1.
 func hostText(addr net.IP) string { return "/" + addr.String() }
 
 func textOrNil(text string) *string {

@@ -21,25 +21,25 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// ledgerPage is how many events one answer holds at most.
+// ledgerPage is the maximum number of events in one response.
 const ledgerPage = 1000
 
-// readLedger answers the field wire.TagLedger. The rings hold what the ledger's topic holds, so they take the same right.
-func (a *brokerAPI) readLedger(r *network.Request, asked []byte) ([]byte, error) {
+// readLedger serves the tagged field wire.TagLedger. It requires READ on the events topic, which holds the same data.
+func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, error) {
 	if !authorizeTopic(r, security.Read, ledger.Topic) {
 		return nil, kerr.TopicAuthorizationFailed
 	}
 	var after ledger.ID
-	if json.Unmarshal(asked, &after) != nil {
+	if json.Unmarshal(requested, &after) != nil {
 		return nil, kerr.InvalidRequest
 	}
 	if after == (ledger.ID{}) {
-		a.createLedgerTopic() // at first use, as the other internal topics
+		a.createLedgerTopic() // created on first use, like other internal topics
 	}
 	return json.Marshal(a.Ledger.Read(a.Now(), after, ledgerPage))
 }
 
-// CreateLedgerTopic asks for the ledger's topic if it is missing, and does not wait. The API must be open.
+// CreateLedgerTopic starts creating the events topic if it is missing, without waiting. The API must be open.
 func (b *BrokerAPI) CreateLedgerTopic() { b.node.createLedgerTopic() }
 
 func (a *brokerAPI) createLedgerTopic() {
@@ -50,8 +50,8 @@ func (a *brokerAPI) createLedgerTopic() {
 
 func eventActor(r *network.Request) string { return ledger.Client(r.ClientID, r.ClientAddr.String()) }
 
-// tellOutOfRange tells that a consumer's fetch failed, if that was for its offset: a reset is what follows.
-func (a *brokerAPI) tellOutOfRange(r *network.Request, err error) {
+// recordOutOfRange records an event if err is an out-of-range error, which usually precedes a consumer's offset reset.
+func (a *brokerAPI) recordOutOfRange(r *network.Request, err error) {
 	var out *core.OffsetOutOfRangeError
 	if !errors.As(err, &out) {
 		return
@@ -76,16 +76,16 @@ func recordEvent(r *network.Request, entry ledger.Entry) {
 	ledger.Record(r.Logger(), entry)
 }
 
-// recordForwardedChanges is tellChanges for the frame that the controller answered with.
-func recordForwardedChanges(r *network.Request, before *metadata.Image, answer []byte) {
+// recordForwardedChanges decodes the controller's response and passes it to recordChanges.
+func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
 	resp := r.Msg.ResponseKind()
-	if _, body, err := wire.DecodeResponseHeader(answer, r.Key, r.Msg.IsFlexible()); err == nil && resp.ReadFrom(body) == nil {
+	if _, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible()); err == nil && resp.ReadFrom(body) == nil {
 		recordChanges(r, before, resp)
 	}
 }
 
-// recordChanges tells what an administrator's request has changed, by its answer. That is the task of the node that the
-// txnClient spoke to: the metadata log does not say who asked.
+// recordChanges records an event for each successful change in an administrative response. The node that the client
+// connected to does this, because the metadata log does not identify the client.
 func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Response) {
 	done := func(code int16, reason ledger.Reason, topic string, partition *int32, info ledger.AdminInfo) {
 		if code == 0 {
@@ -152,13 +152,13 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 
 func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
-	for _, answer := range resp.Resources {
-		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
+	for _, response := range resp.Resources {
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 && !req.ValidateOnly
 	}
-	for _, asked := range req.Resources {
-		if of := (configResource{asked.ResourceType, asked.ResourceName}); accepted[of] {
+	for _, requested := range req.Resources {
+		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
 			old := of.storedIn(before)
-			for _, c := range asked.Configs {
+			for _, c := range requested.Configs {
 				recordConfigChange(r, of, old, configOp{c.Name, c.Op, c.Value})
 			}
 		}
@@ -167,17 +167,17 @@ func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *km
 
 func recordAlterConfigs(r *network.Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
 	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
-	for _, answer := range resp.Resources {
-		accepted[configResource{answer.ResourceType, answer.ResourceName}] = answer.ErrorCode == 0 && !req.ValidateOnly
+	for _, response := range resp.Resources {
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 && !req.ValidateOnly
 	}
-	for _, asked := range req.Resources {
-		if of := (configResource{asked.ResourceType, asked.ResourceName}); accepted[of] {
+	for _, requested := range req.Resources {
+		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
 			old := of.storedIn(before)
-			for _, c := range asked.Configs {
+			for _, c := range requested.Configs {
 				recordConfigChange(r, of, old, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
 				delete(old, c.Name)
 			}
-			for _, name := range slices.Sorted(maps.Keys(old)) { // what AlterConfigs does not name, it removes
+			for _, name := range slices.Sorted(maps.Keys(old)) { // AlterConfigs removes unlisted settings
 				recordConfigChange(r, of, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
 			}
 		}
@@ -188,7 +188,7 @@ func (c configResource) storedIn(image *metadata.Image) map[string]string {
 	return image.Config(metadata.ConfigResource{Type: int8(c.kind), Name: c.name})
 }
 
-// recordConfigChange tells the change of one setting. Values that DescribeConfigs would hide are left out.
+// recordConfigChange records the change of one setting, without the values of sensitive settings.
 func recordConfigChange(r *network.Request, of configResource, old map[string]string, change configOp) {
 	entry := ledger.Entry{Reason: ledger.SettingChanged}
 	info := ledger.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}

@@ -13,11 +13,11 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeLogDirs lists this broker's log directories with the replicas in them: all of them, or of those that are
-// asked for the ones that are here. A directory that has failed is listed with an error and no replicas.
+// describeLogDirs lists this broker's log directories and the requested replicas in them. A failed directory has an
+// error code and no replicas.
 //
-// v3 a top-level error. v4 the bytes of the volume. v5 whether the directory takes new replicas. A directory that fills
-// says so in a tagged field of Stele's own, from v2 on, which other clients skip.
+// Versions: v3 top-level error; v4 volume size; v5 cordoned flag. From v2, Stele reports low disk space in a tagged
+// field that other clients skip.
 func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDirsRequest) *kmsg.DescribeLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeLogDirsResponse)
 	if !authorizeCluster(r, security.Describe) {
@@ -54,8 +54,8 @@ func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDir
 	return resp
 }
 
-// alterReplicaLogDirs makes replicas of this broker move to other log directories: their copies are made in the background,
-// and DescribeLogDirs shows how far they are.
+// alterReplicaLogDirs starts moving replicas between this broker's log directories. DescribeLogDirs reports the lag of
+// the future replicas.
 func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterReplicaLogDirsRequest) *kmsg.AlterReplicaLogDirsResponse {
 	resp := req.ResponseKind().(*kmsg.AlterReplicaLogDirsResponse)
 	allowed := authorizeCluster(r, security.Alter)
@@ -130,8 +130,7 @@ func newLogDirRoom(dir replica.LogDirDescription) *LogDirRoom {
 	return out
 }
 
-// absolute is the path of a directory as the rest of the machine knows it: log.dirs may be relative to where the node
-// was started.
+// absolute resolves a log.dirs entry against the working directory.
 func absolute(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		return abs
@@ -139,10 +138,10 @@ func absolute(path string) string {
 	return path
 }
 
-// SameDirectory says whether two paths name one directory, of which one may be relative.
+// SameDirectory reports whether two paths are equal once made absolute. It does not resolve symbolic links.
 func SameDirectory(a, b string) bool { return absolute(a) == absolute(b) }
 
-// addReplica puts a replica under its topic; replicas come in the order of their topics.
+// addReplica appends a replica to its topic in dir. Replicas must be added in topic order.
 func addReplica(dir *kmsg.DescribeLogDirsResponseDir, found replica.ReplicaDescription) {
 	if n := len(dir.Topics); n == 0 || dir.Topics[n-1].Topic != found.Topic {
 		topic := kmsg.NewDescribeLogDirsResponseDirTopic()

@@ -11,11 +11,10 @@ import (
 	"github.com/stelelog/stele/internal/config"
 )
 
-// rootLogger is the one logger that a node has (config resource type BROKER_LOGGER). Its level is not stored: a
-// restart takes it back to what --log-level says.
+// rootLogger is the only logger of the BROKER_LOGGER resource. Its level reverts to --log-level on restart.
 const rootLogger = "root"
 
-// logLevels are Kafka's names of levels; slog has none for the first and the last.
+// logLevels maps Kafka's level names to slog levels. slog has no names for TRACE and FATAL.
 var logLevels = []struct {
 	name  string
 	level slog.Level
@@ -24,7 +23,7 @@ var logLevels = []struct {
 	{"WARN", slog.LevelWarn}, {"ERROR", slog.LevelError}, {"FATAL", slog.LevelError + 4},
 }
 
-// nodeLoggers is what the settings of a node's loggers are kept in.
+// nodeLoggers implements the BROKER_LOGGER config resource of one node.
 type nodeLoggers struct {
 	id    int32
 	level *slog.LevelVar
@@ -49,10 +48,10 @@ func (l nodeLoggers) describe(name string) ([]config.Entry, error) {
 	return []config.Entry{{Name: rootLogger, Value: &at, Source: config.DynamicBrokerLogger}}, nil
 }
 
-// errAltered stands for a resource whose alteration is done: nothing is left for the controller.
-var errAltered = errors.New("altered here")
+// errAltered marks a resource that was changed locally and must not be forwarded.
+var errAltered = errors.New("altered locally")
 
-// alter changes levels, or only checks the change. It returns errAltered when all is well.
+// alter validates a log level change and, unless validateOnly is set, applies it. It returns errAltered on success.
 func (l nodeLoggers) alter(name string, ops []configOp, validateOnly bool) error {
 	if id, err := strconv.ParseInt(name, 10, 32); err != nil {
 		return describe(kerr.InvalidRequest, "Node id must be an integer, but it is: %s", name)

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// operationsUnknown is the bit field of operations that nobody asked for.
+// operationsUnknown is the value of an authorized-operations field that was not requested (KIP-430).
 const operationsUnknown int32 = -2147483648
 
 var (
@@ -22,7 +22,7 @@ var (
 	clusterOperations = []security.Operation{security.Create, security.Alter, security.Describe, security.ClusterAction, security.DescribeConfigs, security.AlterConfigs, security.IdempotentWrite}
 )
 
-// authorizedOperations is the bit field of what the principal may do on a resource.
+// authorizedOperations returns the bit field of the operations that the principal may perform on a resource.
 func authorizedOperations(r *network.Request, on security.Resource, all []security.Operation) int32 {
 	var bits int32
 	for _, op := range all {
@@ -33,16 +33,15 @@ func authorizedOperations(r *network.Request, on security.Resource, all []securi
 	return bits
 }
 
-// metadata describes brokers and topics as this broker's image has them.
+// metadata describes brokers and topics from this broker's metadata image.
 //
-// v0 lists only replicas that are alive. v4 says whether a missing topic may be
-// created. v5 offline replicas. v7 leader epochs. v8 operations. v10 topic ids, v12 also
-// in requests.
+// Versions: v0 lists only live replicas; v4 auto-creation flag; v5 offline replicas; v7 leader epochs; v8 authorized
+// operations; v10 topic ids in responses; v12 topic ids in requests.
 func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
 	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil || t.TopicID != [16]byte{} }) {
-		// What no version before 12 can ask for spoils the whole request.
+		// Before v12, a topic id or a null name makes the whole request invalid.
 		for i := range req.Topics {
 			resp.Topics = append(resp.Topics, failedTopic(&req.Topics[i], kerr.InvalidRequest))
 		}
@@ -70,10 +69,10 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		}
 		return resp
 	}
-	// A request that asks for any topic by its id asks for ids alone: names beside them are passed over, as by Kafka.
+	// As in Kafka, topic names are ignored if any topic is requested by id.
 	byID := slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.TopicID != [16]byte{} })
 	create := req.Version < 4 || req.AllowAutoTopicCreation
-	var missing []string // to be created
+	var missing []string // topics to auto-create
 	seen := make(map[metadataKey]bool, len(req.Topics))
 	for i := range req.Topics {
 		key := metadataKey{id: req.Topics[i].TopicID}
@@ -84,13 +83,13 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 			key.name = *req.Topics[i].Topic
 		}
 		if seen[key] {
-			continue // a topic that is asked for twice is described once
+			continue // duplicate topic
 		}
 		seen[key] = true
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
 		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code && a.Config.Bool("auto.create.topics.enable") {
 			if topic.ErrorCode = errorCode(a.mayAutoCreate(r, *topic.Topic)); topic.ErrorCode == 0 {
-				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // for now
+				topic.ErrorCode = kerr.UnknownTopicOrPartition.Code // until creation completes
 				missing = append(missing, *topic.Topic)
 			}
 		}
@@ -121,7 +120,7 @@ func (a *brokerAPI) metadataTopic(r *network.Request, image *metadata.Image, req
 		case !found:
 			return failedTopic(unnamed, kerr.UnknownTopicID)
 		case !authorizeTopic(r, security.Describe, topic.Name):
-			return failedTopic(unnamed, kerr.TopicAuthorizationFailed) // an id is no secret, a name is
+			return failedTopic(unnamed, kerr.TopicAuthorizationFailed) // do not reveal the name
 		}
 		return describeTopic(r, image, topic, req)
 	}
@@ -143,7 +142,7 @@ func (a *brokerAPI) metadataTopic(r *network.Request, image *metadata.Image, req
 	return failed
 }
 
-// mayAutoCreate says what speaks against the creation of a missing topic.
+// mayAutoCreate returns an error unless the client may create the topic.
 func (a *brokerAPI) mayAutoCreate(r *network.Request, name string) error {
 	switch {
 	case !internalTopics[name] && !authorizeCluster(r, security.Create) && !authorizeTopic(r, security.Create, name):
@@ -152,7 +151,7 @@ func (a *brokerAPI) mayAutoCreate(r *network.Request, name string) error {
 	return nil
 }
 
-// autoCreate has missing topics created, in one request; clients ask again.
+// autoCreate starts creating missing topics in the background. Clients see them when they retry.
 func (a *brokerAPI) autoCreate(r *network.Request, missing []string) {
 	ordinary := missing[:0]
 	for _, name := range missing {
@@ -175,9 +174,8 @@ func failedTopic(wanted *kmsg.MetadataRequestTopic, err *kerr.Error) kmsg.Metada
 	return topic
 }
 
-// metadataBrokers lists the brokers that have the listener, and one of them at
-// random as the place to send administrative requests: whoever gets them forwards
-// them to the active controller.
+// metadataBrokers returns the unfenced brokers that have the listener, and a random one as the controller id. Any
+// broker forwards administrative requests to the active controller.
 func metadataBrokers(image *metadata.Image, listener string) ([]kmsg.MetadataResponseBroker, int32) {
 	var brokers []kmsg.MetadataResponseBroker
 	for id, registration := range image.Brokers().All() {
@@ -209,8 +207,8 @@ func describeTopic(r *network.Request, image *metadata.Image, topic *metadata.To
 	return out
 }
 
-// describePartition names the leader also while it is fenced; an error is there only
-// when it cannot be reached on this listener at all.
+// describePartition describes one partition. A fenced leader is still reported; the error code is set only if the
+// leader is unregistered or lacks the listener.
 func describePartition(image *metadata.Image, p *metadata.Partition, listener string, version int16) kmsg.MetadataResponseTopicPartition {
 	out := kmsg.NewMetadataResponseTopicPartition()
 	out.Partition, out.LeaderEpoch, out.Leader = p.ID, p.LeaderEpoch, p.Leader

@@ -12,10 +12,10 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// listOffsets looks up offsets by time, and special ones.
+// listOffsets looks up offsets by timestamp, including special timestamps such as earliest and latest.
 //
-// v2 isolation level. v4 leader epochs. v5 may answer OFFSET_NOT_AVAILABLE, which is
-// LEADER_NOT_AVAILABLE before. v6 flexible. v7, v8, v9, v11 add special timestamps.
+// Versions: v2 isolation level; v4 leader epochs; v5 OFFSET_NOT_AVAILABLE instead of LEADER_NOT_AVAILABLE; v7, v8, v9
+// and v11 add special timestamps.
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version}
 	allowed := make([]bool, len(req.Topics))
@@ -59,8 +59,8 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 	return resp
 }
 
-// offsetForLeaderEpoch says where an epoch ends in the leader's log (KIP-101,
-// KIP-320). Whoever may act for the cluster, or describe the topic, may ask.
+// offsetForLeaderEpoch returns the end offset of a leader epoch (KIP-101, KIP-320). It requires CLUSTER_ACTION, or
+// DESCRIBE on the topic.
 func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
 	clusterAllowed := authorizeCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
@@ -101,10 +101,10 @@ func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetFor
 	return resp
 }
 
-// deleteRecords raises log starts; -1 stands for the high watermark.
+// deleteRecords advances log start offsets. Offset -1 means the high watermark.
 func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsRequest) *kmsg.DeleteRecordsResponse {
 	image := a.image()
-	refused := func(topic string, partition int32) error {
+	rejected := func(topic string, partition int32) error {
 		switch _, known := image.Partition(topic, partition); {
 		case !authorizeTopic(r, security.Delete, topic):
 			return kerr.TopicAuthorizationFailed
@@ -116,14 +116,14 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 		return nil
 	}
 	var wanted []replica.DeleteRecordsPartition
-	var refusals []error // of every partition, nil for those that are wanted
+	var rejections []error // one per partition; nil if accepted
 	for i := range req.Topics {
 		for _, p := range req.Topics[i].Partitions {
-			err := refused(req.Topics[i].Topic, p.Partition)
+			err := rejected(req.Topics[i].Topic, p.Partition)
 			if err == nil {
 				wanted = append(wanted, replica.DeleteRecordsPartition{Topic: req.Topics[i].Topic, Partition: p.Partition, Offset: p.Offset})
 			}
-			refusals = append(refusals, err)
+			rejections = append(rejections, err)
 		}
 	}
 	deleted := a.Replicas.DeleteRecords(r.Context(), time.Duration(req.TimeoutMillis)*time.Millisecond, wanted)
@@ -131,16 +131,16 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 	for i := range req.Topics {
 		out := kmsg.NewDeleteRecordsResponseTopic()
 		out.Topic = req.Topics[i].Topic
-		for _, asked := range req.Topics[i].Partitions {
+		for _, requested := range req.Topics[i].Partitions {
 			p := kmsg.NewDeleteRecordsResponseTopicPartition()
-			p.Partition, p.LowWatermark = asked.Partition, -1
-			if err := refusals[0]; err != nil {
+			p.Partition, p.LowWatermark = requested.Partition, -1
+			if err := rejections[0]; err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.LowWatermark, p.ErrorCode = deleted[0].LowWatermark, errorCode(deleted[0].Err)
 				deleted = deleted[1:]
 			}
-			refusals = refusals[1:]
+			rejections = rejections[1:]
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)

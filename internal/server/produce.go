@@ -17,21 +17,19 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// produceSlot ties one partition of a Produce request to where its result is.
+// produceSlot maps one partition of a Produce request to its result.
 type produceSlot struct {
-	topic     string // "" when its id is unknown
+	topic     string // empty if the topic id is unknown
 	partition int32
 	err       error
-	pending   int // index among the partitions handed to replicas, -1 when refused before
+	pending   int // index in the replica manager's results; -1 if rejected earlier
 }
 
-// handleProduce appends the batches of one Produce request in order, and returns at
-// once; the answer leaves when the acknowledgements are in. Only the first batch of a
-// transaction in a partition waits, for the transaction's coordinator: the requests
-// behind it, which may be of the same transaction, must not overtake it.
+// handleProduce appends the request's batches in order and returns a response that completes when acks is satisfied. It
+// blocks only to verify a transaction's first batch in a partition with the coordinator, so that later requests cannot
+// overtake that batch.
 //
-// v3 first with record batches v2. v7 zstd. v8 errors per record. v9 flexible.
-// v10 names the new leader and its address (KIP-951). v12 KIP-890. v13 topic ids.
+// Versions: v3 record batch v2; v7 zstd; v8 per-record errors; v10 leader hints (KIP-951); v12 KIP-890; v13 topic ids.
 func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	req := r.Produce
 	cost, responseSize := produceCost(r)
@@ -91,17 +89,15 @@ func produceCost(r *network.Request) (cost, responseSize int64) {
 	return cost, int64(names + (1+entries)*encodedEntry)
 }
 
-// errUnacknowledged: a producer that wants no answers learns of an error by the end
-// of its connection.
+// errUnacknowledged closes the connection, which is the only way to report an error with acks=0.
 var errUnacknowledged = errors.New("a produce with acks=0 failed")
 
-// admitProduce makes the checks that need no log, each in its place: a later one is
-// never reported where an earlier one fails.
+// admitProduce runs the checks that do not need the log. Their order determines which error the client sees.
 func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) ([]produceSlot, []replica.ProducePartition) {
 	image := a.image()
 	var slots []produceSlot
 	var partitions []replica.ProducePartition
-	refusedID := a.refusesTransaction(r, req)
+	unauthorizedID := a.transactionUnauthorized(r, req)
 	for i := range req.Topics {
 		topic := &req.Topics[i]
 		name, topicErr := topic.Topic, error(nil)
@@ -113,7 +109,7 @@ func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) (
 			}
 		}
 		switch {
-		case refusedID:
+		case unauthorizedID:
 			topicErr = kerr.TransactionalIDAuthorizationFailed
 		case topicErr == nil && !authorizeTopic(r, security.Write, name):
 			topicErr = kerr.TopicAuthorizationFailed
@@ -134,10 +130,9 @@ func (a *brokerAPI) admitProduce(r *network.Request, req *kmsg.ProduceRequest) (
 	return slots, partitions
 }
 
-// refusesTransaction says whether the request writes in a transaction that is not its
-// to write in: whoever sends transactional records must name a transactional id.
-// Markers are left to the check of the batch, which refuses them of every client.
-func (a *brokerAPI) refusesTransaction(r *network.Request, req *kmsg.ProduceRequest) bool {
+// transactionUnauthorized reports whether the request has transactional records without an authorized transactional id.
+// Control batches are skipped here, because batch validation rejects them.
+func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.ProduceRequest) bool {
 	for i := range req.Topics {
 		for k := range req.Topics[i].Partitions {
 			batch, err := record.SplitProduce(req.Topics[i].Partitions[k].Records)
@@ -149,7 +144,7 @@ func (a *brokerAPI) refusesTransaction(r *network.Request, req *kmsg.ProduceRequ
 	return false
 }
 
-// admitTransaction has the transaction's coordinator asked about transactional batches.
+// admitTransaction verifies transactional batches with the transaction coordinator (KIP-890).
 func (a *brokerAPI) admitTransaction(r *network.Request, appends *replica.ProduceRequest, transactionalID string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
@@ -198,7 +193,7 @@ func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest
 				p.ErrorCode = storageErrorBefore(4, req.Version, p.ErrorCode)
 				p.ErrorCode = transactionErrorBefore(req.Version, p.ErrorCode)
 				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Refused) {
-					p.LogStartOffset = a.logStartBeside(p.ErrorCode, slot)
+					p.LogStartOffset = a.logStartForError(p.ErrorCode, slot)
 				}
 				var elsewhere *core.NotLeaderOrFollowerError
 				if errors.As(err, &elsewhere) && req.Version >= 10 {
@@ -220,9 +215,9 @@ func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest
 	return resp
 }
 
-// logStartBeside is the log start that goes with a refused batch: that of the log which
-// looked into it, -1 where none did or what it found says nothing of the log.
-func (a *brokerAPI) logStartBeside(code int16, slot *produceSlot) int64 {
+// logStartForError returns the log start offset to report with a rejected batch, or -1 for errors that do not carry
+// one.
+func (a *brokerAPI) logStartForError(code int16, slot *produceSlot) int64 {
 	if slot.pending < 0 {
 		return -1
 	}
@@ -238,7 +233,7 @@ func (a *brokerAPI) logStartBeside(code int16, slot *produceSlot) int64 {
 	return hosted.Positions().LogStart
 }
 
-// describeProduceError puts an error and what is known of the records at fault.
+// describeProduceError sets the error code, the message and the per-record errors (KIP-467).
 func describeProduceError(p *kmsg.ProduceResponseTopicPartition, err error) {
 	p.ErrorCode = errorCode(err)
 	var invalid *record.InvalidRecordError
@@ -262,8 +257,7 @@ func describeProduceError(p *kmsg.ProduceResponseTopicPartition, err error) {
 	}
 }
 
-// produceFailed says whether any partition of an answer has an error: with acks=0
-// there is no answer, and the connection is closed instead.
+// produceFailed reports whether any partition in the response has an error.
 func produceFailed(resp *kmsg.ProduceResponse) bool {
 	for i := range resp.Topics {
 		for k := range resp.Topics[i].Partitions {
@@ -275,10 +269,8 @@ func produceFailed(resp *kmsg.ProduceResponse) bool {
 	return false
 }
 
-// initProducerID hands out a producer id to an idempotent producer.
-//
-// v2 flexible. v3 a producer that knows its id asks for a new epoch (KIP-360): that
-// is for transactional producers, and one without a transactional id gets a new id.
+// initProducerID allocates a producer id. A producer without a transactional id always gets a new id, even if it
+// requests an epoch bump (v3, KIP-360).
 func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
@@ -297,15 +289,14 @@ func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDR
 	defer cancel()
 	id, err := a.Broker.NextProducerID(ctx)
 	if err != nil {
-		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code // retriable: the controller did not answer in time
+		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code // retriable: the controller timed out
 		return resp
 	}
 	resp.ProducerID, resp.ProducerEpoch = id, 0
 	return resp
 }
 
-// mayWriteSomeTopic: whoever may write some topic may be an idempotent producer
-// (KIP-679).
+// mayWriteSomeTopic reports whether the client has WRITE on any topic, which permits idempotence (KIP-679).
 func (a *brokerAPI) mayWriteSomeTopic(r *network.Request) bool {
 	for name := range a.image().Topics().All() {
 		if authorizeTopic(r, security.Write, name) {

@@ -9,34 +9,34 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeProducers tells what partitions know of their producers: all they remember,
-// idle ones and plain idempotent ones too. Any replica may be asked (KIP-664).
+// describeProducers returns the producer state of partitions, including idle and non-transactional producers. Any
+// replica can serve it (KIP-664).
 func (a *brokerAPI) describeProducers(r *network.Request, req *kmsg.DescribeProducersRequest) *kmsg.DescribeProducersResponse {
 	image := a.image()
 	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	for i := range req.Topics {
-		asked := &req.Topics[i]
+		requested := &req.Topics[i]
 		var topicErr error
-		switch _, known := image.Topic(asked.Topic); {
-		case kafka.ValidTopicName(asked.Topic) != "":
+		switch _, known := image.Topic(requested.Topic); {
+		case kafka.ValidTopicName(requested.Topic) != "":
 			topicErr = kerr.InvalidTopicException
-		case !authorizeTopic(r, security.Read, asked.Topic):
+		case !authorizeTopic(r, security.Read, requested.Topic):
 			topicErr = kerr.TopicAuthorizationFailed
 		case !known:
 			topicErr = kerr.UnknownTopicOrPartition
 		}
 		topic := kmsg.NewDescribeProducersResponseTopic()
-		topic.Topic = asked.Topic
-		topic.Partitions = make([]kmsg.DescribeProducersResponseTopicPartition, 0, len(asked.Partitions))
+		topic.Topic = requested.Topic
+		topic.Partitions = make([]kmsg.DescribeProducersResponseTopicPartition, 0, len(requested.Partitions))
 		if !r.Reserve(&topic) {
 			return resp
 		}
-		for _, partition := range asked.Partitions {
+		for _, partition := range requested.Partitions {
 			p := kmsg.NewDescribeProducersResponseTopicPartition()
 			p.Partition = partition
 			err := topicErr
 			if err == nil {
-				p.ActiveProducers, err = a.producersOf(asked.Topic, partition)
+				p.ActiveProducers, err = a.producersOf(requested.Topic, partition)
 			}
 			if err != nil {
 				p.ErrorCode, p.ErrorMessage = errorCode(err), textOrNil(protocolError(err).Description)

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// QuorumPeer is the API by which controllers speak with each other. It is served before the controller's others are: a
-// quorum that is being formed has no controller yet.
+// QuorumPeer returns the handler for raft messages between controllers. It does not wait for ControllerAPI.Open,
+// because it is needed to form the quorum.
 func QuorumPeer(serve func(context.Context, *wire.QuorumPeerRequest) *wire.QuorumPeerResponse) network.Handler {
 	return network.Handler{Key: wire.KeyQuorumPeer, Scopes: wire.ScopeController, ControlPlane: true, Handle: func(r *network.Request) network.Response {
 		req := r.Msg.(*wire.QuorumPeerRequest)

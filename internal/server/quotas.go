@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeClientQuotas lists quotas of users, client ids and addresses as this broker's image has them.
+// describeClientQuotas lists user, client id and IP quotas from this broker's metadata image (KIP-546).
 func (a *brokerAPI) describeClientQuotas(r *network.Request, req *kmsg.DescribeClientQuotasRequest) *kmsg.DescribeClientQuotasResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClientQuotasResponse)
 	fail := func(code int16, message string) *kmsg.DescribeClientQuotasResponse {
@@ -46,11 +46,10 @@ func (a *brokerAPI) describeClientQuotas(r *network.Request, req *kmsg.DescribeC
 	return resp
 }
 
-// hostLookup bounds how long the names of hosts in one request may take to be resolved.
-const hostLookup = 5 * time.Second
+// hostLookupTimeout bounds all DNS lookups of one request.
+const hostLookupTimeout = 5 * time.Second
 
-// alterClientQuotas sets and removes quotas. An entity that names a host that nobody knows is refused here: the
-// controller asks nobody.
+// alterClientQuotas sets and removes quotas. Unresolvable hosts are rejected here, because the controller does no IO.
 func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterClientQuotasRequest)
 	if !authorizeCluster(r, security.AlterConfigs) {
@@ -59,21 +58,21 @@ func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, er
 	resp := req.ResponseKind().(*kmsg.AlterClientQuotasResponse)
 	known := *req
 	known.Entries = nil
-	lookups, cancel := context.WithTimeout(r.Context(), hostLookup)
+	lookups, cancel := context.WithTimeout(r.Context(), hostLookupTimeout)
 	defer cancel()
 	for _, entry := range req.Entries {
-		answer := kmsg.NewAlterClientQuotasResponseEntry()
+		response := kmsg.NewAlterClientQuotasResponseEntry()
 		for _, part := range entry.Entity {
 			entity := kmsg.NewAlterClientQuotasResponseEntryEntity()
 			entity.Type, entity.Name = part.Type, part.Name
-			answer.Entity = append(answer.Entity, entity)
+			response.Entity = append(response.Entity, entity)
 		}
 		if host, ok := knownHosts(lookups, entry.Entity); ok {
 			known.Entries = append(known.Entries, entry)
 		} else {
-			answer.ErrorCode, answer.ErrorMessage = kerr.InvalidRequest.Code, new(host+" is not a valid IP or resolvable host.")
+			response.ErrorCode, response.ErrorMessage = kerr.InvalidRequest.Code, new(host+" is not a valid IP or resolvable host.")
 		}
-		resp.Entries = append(resp.Entries, answer)
+		resp.Entries = append(resp.Entries, response)
 	}
 	reply, err := do[controller.AlterClientQuotasReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AlterClientQuotas(at, &known)
@@ -83,16 +82,16 @@ func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, er
 	}
 	outcomes := reply.Entries
 	for i := range resp.Entries {
-		if answer := &resp.Entries[i]; answer.ErrorCode == 0 {
-			answer.ErrorCode, answer.ErrorMessage = faultCode(outcomes[0].Err), faultMessage(outcomes[0].Err)
+		if response := &resp.Entries[i]; response.ErrorCode == 0 {
+			response.ErrorCode, response.ErrorMessage = faultCode(outcomes[0].Err), faultMessage(outcomes[0].Err)
 			outcomes = outcomes[1:]
 		}
 	}
 	return resp, nil
 }
 
-// knownHosts says whether the address that an entity names, if it names one, is an address or the name of a host
-// that has one; host is the one that is not.
+// knownHosts reports whether every ip component of entity is an address or a resolvable name. If not, it returns the
+// first invalid one.
 func knownHosts(ctx context.Context, entity []kmsg.AlterClientQuotasRequestEntryEntity) (host string, ok bool) {
 	for _, part := range entity {
 		if part.Type != "ip" || part.Name == nil || *part.Name == "" {

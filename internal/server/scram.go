@@ -10,13 +10,12 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeScram lists users' SCRAM credentials (KIP-554) as this broker's image has them: mechanisms and iterations,
-// never salts or keys.
+// describeScram lists the mechanisms and iterations of SCRAM credentials, never salts or keys (KIP-554).
 func (a *brokerAPI) describeScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	return describedScram(r, req, a.image())
 }
 
-// describeScram is the same by a controller, of the committed state.
+// describeScram serves DescribeUserScramCredentials from the controller's committed metadata.
 func (a *ControllerAPI) describeScram(r *network.Request) (kmsg.Response, error) {
 	return describedScram(r, r.Msg.(*kmsg.DescribeUserSCRAMCredentialsRequest), a.host.Committed()), nil
 }
@@ -44,7 +43,7 @@ func describedScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRe
 	return resp
 }
 
-// alterScram sets and deletes credentials. Each user is answered once.
+// alterScram sets and deletes SCRAM credentials. The response has one result per user.
 func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest)
 	if !authorizeCluster(r, security.Alter) {

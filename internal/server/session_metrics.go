@@ -6,14 +6,14 @@ var sessionCatalog telemetry.Catalog
 
 var (
 	metricSessions     = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
-	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions", "Partitions in them.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
-	metricEvicted      = sessionCatalog.Counter("stele_fetch_sessions_evicted_total", "Fetch sessions that had to make room for others.", "kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
+	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions", "Partitions cached in incremental fetch sessions.", "kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
+	metricEvicted      = sessionCatalog.Counter("stele_fetch_sessions_evicted_total", "Fetch sessions evicted from the cache.", "kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
 )
 
 // SessionMetrics returns the metrics that BrokerAPI.Collect may emit.
 func SessionMetrics() []telemetry.Metric { return sessionCatalog.Metrics() }
 
-// Collect gives the numbers of what clients keep here, once the API is open.
+// Collect writes the fetch session metrics to sink. It writes nothing before Open.
 func (b *BrokerAPI) Collect(sink telemetry.Sink) {
 	select {
 	case <-b.opened:

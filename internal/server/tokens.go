@@ -12,13 +12,12 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Delegation tokens (KIP-48, KIP-900) are records of the metadata log. They are asked for over listeners that say for certain
-// who asks, and nowhere else: over a plain one anybody could.
+// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated listener.
 
-// allowsTokens says whether tokens may be asked for over the connection of a request.
+// allowsTokens reports whether the request's connection may use the delegation token APIs.
 func allowsTokens(r *network.Request) bool { return r.Protected() }
 
-// tokenOwner is who a token is asked for: the client itself if nobody is named.
+// tokenOwner returns the requested token owner, which defaults to the client.
 func tokenOwner(r *network.Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
 	if req.OwnerPrincipalName == nil || *req.OwnerPrincipalName == "" {
 		return r.Principal
@@ -36,15 +35,15 @@ func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 	owner := tokenOwner(r, req)
 	resp.PrincipalType, resp.PrincipalName = owner.Type, owner.Name
 	resp.TokenRequesterPrincipalType, resp.TokenRequesterPrincipalName = r.Principal.Type, r.Principal.Name
-	refuse := func(err error) (kmsg.Response, error) {
+	reject := func(err error) (kmsg.Response, error) {
 		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC = errorCode(err), -1, -1, -1, []byte{}
 		return resp, nil
 	}
 	switch {
 	case !allowsTokens(r):
-		return refuse(kerr.DelegationTokenRequestNotAllowed)
+		return reject(kerr.DelegationTokenRequestNotAllowed)
 	case owner != r.Principal && !r.Authorize(security.CreateTokens, security.Resource{Type: security.User, Name: owner.String()}):
-		return refuse(kerr.DelegationTokenAuthorizationFailed)
+		return reject(kerr.DelegationTokenAuthorizationFailed)
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreateDelegationToken(at, req, owner.String(), r.Principal.String())
@@ -53,7 +52,7 @@ func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 		if protocolError(err) == kerr.NotController {
 			return nil, err
 		}
-		return refuse(err)
+		return reject(err)
 	}
 	resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp = reply.Token.IssueTimestamp, reply.Token.ExpirationTimestamp, reply.Token.MaxTimestamp
 	resp.TokenID, resp.HMAC = reply.Token.TokenID, reply.HMAC
@@ -100,8 +99,8 @@ func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error
 	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(), a.node.Config.String("delegation.token.secret.key")), nil
 }
 
-// describedTokens lists the tokens of the named owners, or of all: those that the client owns or may renew, and those that
-// it is allowed to describe, by the token or by its owner.
+// describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its
+// renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
 func describedTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeDelegationTokenResponse)
 	switch {

@@ -21,17 +21,17 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// createTimeout bounds one attempt to have a topic created.
+// createTimeout bounds one automatic CreateTopics request.
 const createTimeout = 30 * time.Second
 
-// Bounds on the names that clients make up.
+// Limits on automatic topic creation.
 const (
-	createAtOnce    = 1000  // topics in one request to the controller
-	createInWaiting = 10000 // topics asked for and not yet answered; more are left for clients to ask again
+	createBatchSize     = 1000  // topics in one request to the controller
+	maxPendingCreations = 10000 // pending topics; further ones wait for a client retry
 )
 
-// topicCreation has missing topics created by the controller, each name once at a
-// time. Its goroutines end with stop.
+// topicCreation creates missing topics in the background, with at most one request in flight per topic. stop ends its
+// goroutines.
 type topicCreation struct {
 	broker *broker.Broker
 	config *config.Broker
@@ -56,8 +56,8 @@ func (t *topicCreation) stop() {
 	t.running.Wait()
 }
 
-// forClient creates topics on behalf of a client, with its rights. Partitions and
-// factor are the controller's defaults, unless this broker was given its own.
+// forClient creates topics with the client's principal. The controller's defaults apply unless this broker sets
+// num.partitions or default.replication.factor.
 func (t *topicCreation) forClient(r *network.Request, names []string) {
 	topics := make([]kmsg.CreateTopicsRequestTopic, 0, len(names))
 	for _, name := range names {
@@ -74,8 +74,8 @@ func (t *topicCreation) forClient(r *network.Request, names []string) {
 	t.start(topics, r.Principal, r.ClientAddr)
 }
 
-// internal creates an internal topic with its own settings, whoever asked for it:
-// one of ordinary settings would lose committed offsets to retention.
+// internal creates an internal topic with its required settings. With topic defaults, retention would delete committed
+// offsets.
 func (t *topicCreation) internal(name string) {
 	topic := kmsg.NewCreateTopicsRequestTopic()
 	topic.Topic = name
@@ -103,18 +103,18 @@ func (t *topicCreation) internal(name string) {
 		if !t.config.Bool("ledger.topic.enable") {
 			return
 		}
-		// As many replicas as committed offsets have: it asks nothing of a cluster that groups do not ask already.
+		// The replication factor follows __consumer_offsets, so events need no additional brokers.
 		topic.NumPartitions, topic.ReplicationFactor = 1, t.internalFactor(name)
 		set("cleanup.policy", "delete")
-		set("retention.ms", "2592000000") // 30 days: well beyond the expiry of offsets, which it is to explain
+		set("retention.ms", "2592000000") // 30 days: long enough to explain expired offsets
 		set("retention.bytes", "16777216")
 		set("segment.bytes", "4194304")
 		set("max.message.bytes", "1048588")
-		set("message.timestamp.type", "LogAppendTime") // events may have waited for long, and hold their own time
-		// It is needed most when replicas are missing.
+		set("message.timestamp.type", "LogAppendTime") // events can be written late and carry their own time
+		// Events matter most while replicas are down.
 		set("min.insync.replicas", "1")
 	default:
-		return // the coordinators of the others are not here yet
+		return // other internal topics have no coordinator in Stele
 	}
 	t.start([]kmsg.CreateTopicsRequestTopic{topic}, security.Anonymous, net.IPv4zero)
 }
@@ -123,7 +123,7 @@ func (t *topicCreation) internalFactor(topic string) int16 {
 	return int16(broker.InternalReplicationFactor(t.broker.Image(), t.config, topic))
 }
 
-// start has those of the topics created that are not under way already.
+// start begins creating the topics that are not already being created.
 func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -132,7 +132,7 @@ func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal 
 	}
 	var wanted []kmsg.CreateTopicsRequestTopic
 	for _, topic := range topics {
-		if !t.inFlight[topic.Topic] && len(t.inFlight) < createInWaiting {
+		if !t.inFlight[topic.Topic] && len(t.inFlight) < maxPendingCreations {
 			t.inFlight[topic.Topic] = true
 			wanted = append(wanted, topic)
 		}
@@ -141,16 +141,16 @@ func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, principal 
 		return
 	}
 	t.running.Go(func() {
-		for part := range slices.Chunk(wanted, createAtOnce) {
-			t.createAndTell(part, principal, client)
+		for part := range slices.Chunk(wanted, createBatchSize) {
+			t.createAndLog(part, principal, client)
 		}
 	})
 }
 
-func (t *topicCreation) createAndTell(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) {
+func (t *topicCreation) createAndLog(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) {
 	failed, err := t.create(topics, principal, client)
 	if err != nil && t.ctx.Err() == nil {
-		t.logger.Warn("topics were not created", "topics", failed, "of", len(topics), "cause", err)
+		t.logger.Warn("automatic topic creation failed", "failed", failed, "requested", len(topics), "cause", err)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -159,24 +159,23 @@ func (t *topicCreation) createAndTell(topics []kmsg.CreateTopicsRequestTopic, pr
 	}
 }
 
-// create asks the controller once. It returns how many topics were not created, and why the first of them was
-// not.
+// create sends one CreateTopics request. It returns the number of failed topics and the first error.
 func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, principal security.Principal, client net.IP) (failed int, first error) {
 	ctx, cancel := context.WithTimeout(t.ctx, createTimeout)
 	defer cancel()
 	req := kmsg.NewPtrCreateTopicsRequest()
-	req.Version = 5 // the last that the controller mutation quota slows down and does not refuse: clients were not asked
+	req.Version = 5 // the last version that the mutation quota throttles instead of rejecting
 	req.TimeoutMillis = int32(createTimeout.Milliseconds())
 	req.Topics = topics
 	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID("broker")).AppendRequest(nil, req, 0)
-	answer, err := t.broker.Forward(ctx, broker.Forwarded{
+	response, err := t.broker.Forward(ctx, broker.Forwarded{
 		Request: frame[wire.FrameSizeBytes:], PrincipalType: principal.Type, PrincipalName: principal.Name, ClientAddress: client,
 	})
 	if err != nil {
 		return len(topics), err
 	}
 	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
-	_, body, err := wire.DecodeResponseHeader(answer, req.Key(), req.IsFlexible())
+	_, body, err := wire.DecodeResponseHeader(response, req.Key(), req.IsFlexible())
 	if err == nil {
 		err = resp.ReadFrom(body)
 	}

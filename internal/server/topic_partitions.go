@@ -13,9 +13,8 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeTopicPartitions describes topics in pages (KIP-966): in the order of their names, until the page holds
-// as many partitions as the client, or max.request.partition.size.limit, allows. The answer's cursor is where the
-// next page starts.
+// describeTopicPartitions returns one page of partitions in topic name order (KIP-966). The page size is the lower of
+// the client's limit and max.request.partition.size.limit.
 func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.DescribeTopicPartitionsRequest) *kmsg.DescribeTopicPartitionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTopicPartitionsResponse)
 	image := a.image()
@@ -25,13 +24,13 @@ func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.Descri
 	if req.Cursor != nil {
 		first, start = req.Cursor.Topic, req.Cursor.Partition
 		if start < 0 || !all && !slices.Contains(names, first) {
-			return pageRefused(req, kerr.InvalidRequest)
+			return rejectPage(req, kerr.InvalidRequest)
 		}
 		names = slices.DeleteFunc(names, func(name string) bool { return name < first })
 	}
 	page := &topicPage{
 		image: image, listener: r.Listener,
-		room: max(min(int(req.ResponsePartitionLimit), a.Config.Int("max.request.partition.size.limit")), 1),
+		remaining: max(min(int(req.ResponsePartitionLimit), a.Config.Int("max.request.partition.size.limit")), 1),
 	}
 	var hidden []string
 	for _, name := range names {
@@ -41,7 +40,7 @@ func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.Descri
 			}
 			continue
 		}
-		if page.room == 0 {
+		if page.remaining == 0 {
 			resp.NextCursor = cursorAt(name, 0)
 			break
 		}
@@ -58,12 +57,12 @@ func (a *brokerAPI) describeTopicPartitions(r *network.Request, req *kmsg.Descri
 		}
 	}
 	for _, name := range hidden {
-		resp.Topics = append(resp.Topics, undescribed(name, kerr.TopicAuthorizationFailed))
+		resp.Topics = append(resp.Topics, emptyTopic(name, kerr.TopicAuthorizationFailed))
 	}
 	return resp
 }
 
-// topicNames are the topics asked for, or all, by name and each once.
+// topicNames returns the requested topic names, or all names, sorted and without duplicates.
 func topicNames(image *metadata.Image, req *kmsg.DescribeTopicPartitionsRequest) []string {
 	var names []string
 	for i := range req.Topics {
@@ -78,14 +77,14 @@ func topicNames(image *metadata.Image, req *kmsg.DescribeTopicPartitionsRequest)
 	return slices.Compact(names)
 }
 
-// topicPage is a page that is being filled.
+// topicPage builds one page of a DescribeTopicPartitions response.
 type topicPage struct {
-	image    *metadata.Image
-	listener string
-	room     int // partitions
+	image     *metadata.Image
+	listener  string
+	remaining int // partitions that still fit
 }
 
-// add describes a topic from a partition on, and returns the partition that did not fit any more, -1 for none.
+// add describes a topic starting at partition from. It also returns the first partition that did not fit, or -1.
 func (p *topicPage) add(name string, from int32) (kmsg.DescribeTopicPartitionsResponseTopic, int32) {
 	topic, ok := p.image.Topic(name)
 	if !ok {
@@ -93,18 +92,18 @@ func (p *topicPage) add(name string, from int32) (kmsg.DescribeTopicPartitionsRe
 		if kafka.ValidTopicName(name) != "" {
 			err = kerr.InvalidTopicException
 		}
-		return undescribed(name, err), -1
+		return emptyTopic(name, err), -1
 	}
-	out := undescribed(name, nil)
+	out := emptyTopic(name, nil)
 	out.TopicID = topic.ID
 	for id, partition := range topic.Partitions().All() {
 		if id < from {
 			continue
 		}
-		if p.room == 0 {
+		if p.remaining == 0 {
 			return out, id
 		}
-		p.room--
+		p.remaining--
 		out.Partitions = append(out.Partitions, pagedPartition(p.image, partition, p.listener))
 	}
 	return out, -1
@@ -115,13 +114,13 @@ func pagedPartition(image *metadata.Image, partition *metadata.Partition, listen
 	p := kmsg.NewDescribeTopicPartitionsResponseTopicPartition()
 	p.ErrorCode, p.Partition, p.LeaderID, p.LeaderEpoch = described.ErrorCode, described.Partition, described.Leader, described.LeaderEpoch
 	p.Replicas, p.ISR, p.OfflineReplicas = described.Replicas, described.ISR, described.OfflineReplicas
-	// Null means a broker that does not know them.
+	// Send empty lists: null would mean that the broker does not support ELR.
 	p.EligibleLeaderReplicas = append([]int32{}, partition.ELR...)
 	p.LastKnownELR = append([]int32{}, partition.LastKnownELR...)
 	return p
 }
 
-func undescribed(name string, err *kerr.Error) kmsg.DescribeTopicPartitionsResponseTopic {
+func emptyTopic(name string, err *kerr.Error) kmsg.DescribeTopicPartitionsResponseTopic {
 	out := kmsg.NewDescribeTopicPartitionsResponseTopic()
 	out.Topic, out.IsInternal, out.AuthorizedOperations = &name, internalTopics[name], operationsUnknown
 	out.Partitions = []kmsg.DescribeTopicPartitionsResponseTopicPartition{}
@@ -131,11 +130,11 @@ func undescribed(name string, err *kerr.Error) kmsg.DescribeTopicPartitionsRespo
 	return out
 }
 
-// pageRefused answers every topic of a request that is wrong as a whole: there is no room for an error above them.
-func pageRefused(req *kmsg.DescribeTopicPartitionsRequest, err *kerr.Error) *kmsg.DescribeTopicPartitionsResponse {
+// rejectPage sets err on every requested topic, because the response has no top-level error.
+func rejectPage(req *kmsg.DescribeTopicPartitionsRequest, err *kerr.Error) *kmsg.DescribeTopicPartitionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTopicPartitionsResponse)
 	for i := range req.Topics {
-		out := undescribed(req.Topics[i].Topic, err)
+		out := emptyTopic(req.Topics[i].Topic, err)
 		out.IsInternal = false
 		resp.Topics = append(resp.Topics, out)
 	}

@@ -24,13 +24,13 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// The first versions whose clients have an epoch for each transaction (KIP-890).
+// First API versions of the KIP-890 transaction protocol.
 const (
-	addPartitionsByBrokers = 4 // AddPartitionsToTxn, of brokers on behalf of such clients
+	addPartitionsByBrokers = 4 // AddPartitionsToTxn sent by brokers
 	endTxnV2               = 5
 )
 
-// authorizeTransactionalID asks whether the request's principal may do op on a transactional id.
+// authorizeTransactionalID reports whether the request's principal may perform op on a transactional id.
 func authorizeTransactionalID(r *network.Request, op security.Operation, id string) bool {
 	return r.Authorize(op, security.Resource{Type: security.TransactionalID, Name: id})
 }
@@ -40,7 +40,7 @@ func txnClient(r *network.Request) txn.Client {
 	return txn.Client{ID: fmt.Sprintf("%.255s", r.ClientID), Host: hostText(r.ClientAddr)}
 }
 
-// fencedBefore is the code of err, in which clients below version known do not know PRODUCER_FENCED.
+// fencedBefore returns err's code, with INVALID_PRODUCER_EPOCH instead of PRODUCER_FENCED for versions below known.
 func fencedBefore(known, version int16, err error) int16 {
 	code := errorCode(err)
 	if code == kerr.ProducerFenced.Code && version < known {
@@ -49,8 +49,7 @@ func fencedBefore(known, version int16, err error) int16 {
 	return code
 }
 
-// transactionErrorBefore is what Produce answers to clients that do not know of what a
-// coordinator said.
+// transactionErrorBefore maps transaction errors to codes that older Produce versions support.
 func transactionErrorBefore(version int16, code int16) int16 {
 	switch {
 	case code == kerr.TransactionAbortable.Code && version < 11:
@@ -61,9 +60,8 @@ func transactionErrorBefore(version int16, code int16) int16 {
 	return code
 }
 
-// initTransactional gives a transactional producer its id and epoch, and fences the one before.
-//
-// v3 a producer that knows its id asks for a new epoch (KIP-360). v4 PRODUCER_FENCED.
+// initTransactional assigns a transactional producer's id and epoch, and fences its previous instance. v3 adds epoch
+// bumps (KIP-360); v4 adds PRODUCER_FENCED.
 func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
@@ -80,24 +78,23 @@ func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducer
 		err = reply.Err
 	}
 	if err != nil {
-		resp.ErrorCode = fencedBefore(4, req.Version, unanswered(err))
+		resp.ErrorCode = fencedBefore(4, req.Version, coordinatorError(err))
 		return resp
 	}
 	resp.ProducerID, resp.ProducerEpoch = reply.ProducerID, reply.ProducerEpoch
 	return resp
 }
 
-// unanswered is err, or if that is the end of a wait, that the coordinator is not available.
-func unanswered(err error) error {
+// coordinatorError maps a timeout or cancellation to COORDINATOR_NOT_AVAILABLE and returns other errors unchanged.
+func coordinatorError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return kerr.CoordinatorNotAvailable
 	}
 	return err
 }
 
-// addPartitionsToTxn makes partitions part of transactions.
-//
-// v2 PRODUCER_FENCED. v3 flexible. v4 several transactions, verification alone, for brokers (KIP-890).
+// addPartitionsToTxn adds partitions to transactions. v2 adds PRODUCER_FENCED. v4 is for brokers only, and adds
+// batching and verify-only mode (KIP-890).
 func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
@@ -106,7 +103,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 			return resp
 		}
 		resp.Transactions = make([]kmsg.AddPartitionsToTxnResponseTransaction, len(req.Transactions))
-		var answered sync.WaitGroup
+		var completed sync.WaitGroup
 		for i := range req.Transactions {
 			t := &req.Transactions[i]
 			topics := make([]kmsg.AddPartitionsToTxnRequestTopic, len(t.Topics))
@@ -114,7 +111,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 				topics[k].Topic, topics[k].Partitions = t.Topics[k].Topic, t.Topics[k].Partitions
 			}
 			add := txn.AddRequest{ID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch, Version: txn.Version2, VerifyOnly: t.VerifyOnly}
-			answered.Go(func() {
+			completed.Go(func() {
 				out := kmsg.NewAddPartitionsToTxnResponseTransaction()
 				out.TransactionalID = add.ID
 				for _, topic := range a.addToTransaction(r, req.Version, add, topics) {
@@ -130,7 +127,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 				resp.Transactions[i] = out
 			})
 		}
-		answered.Wait()
+		completed.Wait()
 		return resp
 	}
 	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: txnClient(r)}
@@ -138,7 +135,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitio
 	return resp
 }
 
-// addToTransaction answers for one transaction. Nothing is added when anything is wrong with any of the partitions.
+// addToTransaction handles one transaction. If any partition is invalid, none is added.
 func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
 	client := version < addPartitionsByBrokers
 	out := make([]kmsg.AddPartitionsToTxnResponseTopic, len(topics))
@@ -177,7 +174,7 @@ func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.
 		err = reply.Err
 	}
 	if err != nil {
-		all(fencedBefore(2, version, unanswered(err)))
+		all(fencedBefore(2, version, coordinatorError(err)))
 		return out
 	}
 	n := 0
@@ -201,9 +198,7 @@ func (a *brokerAPI) mayAdd(r *network.Request, image *metadata.Image, client boo
 	return nil
 }
 
-// addOffsetsToTxn makes the offsets of a group part of a transaction.
-//
-// v2 PRODUCER_FENCED. v3 flexible.
+// addOffsetsToTxn adds a group's __consumer_offsets partition to a transaction. v2 adds PRODUCER_FENCED.
 func (a *brokerAPI) addOffsetsToTxn(r *network.Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
 	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
@@ -227,13 +222,11 @@ func (a *brokerAPI) addOffsetsToTxn(r *network.Request, req *kmsg.AddOffsetsToTx
 	if err == nil {
 		err = reply.Err
 	}
-	resp.ErrorCode = fencedBefore(2, req.Version, unanswered(err))
+	resp.ErrorCode = fencedBefore(2, req.Version, coordinatorError(err))
 	return resp
 }
 
-// endTxn commits or aborts a transaction.
-//
-// v2 PRODUCER_FENCED. v3 flexible. v5 a new epoch for the next transaction (KIP-890).
+// endTxn commits or aborts a transaction. v2 adds PRODUCER_FENCED; v5 returns a new producer epoch (KIP-890).
 func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
 	resp := req.ResponseKind().(*kmsg.EndTxnResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
@@ -254,7 +247,7 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 		err = reply.Err
 	}
 	if err != nil {
-		resp.ErrorCode = fencedBefore(2, req.Version, unanswered(err))
+		resp.ErrorCode = fencedBefore(2, req.Version, coordinatorError(err))
 		return resp
 	}
 	if req.Version >= endTxnV2 {
@@ -266,10 +259,10 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 // txnOffsetsByID is the first version of TxnOffsetCommit that names topics by id.
 const txnOffsetsByID = 6
 
-// txnOffsetCommit stores offsets that become visible with the transaction.
+// txnOffsetCommit stores offsets that become visible when the transaction commits.
 //
-// v2 leader epoch. v3 members of groups, flexible. v4 TRANSACTION_ABORTABLE. v5 the broker adds the
-// offsets to the transaction (KIP-890). v6 topic ids.
+// Versions: v2 leader epoch; v3 group membership; v4 TRANSACTION_ABORTABLE; v5 implicit AddOffsetsToTxn (KIP-890); v6
+// topic ids.
 func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
 	image := a.image()
 	var whole error
@@ -279,12 +272,12 @@ func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommi
 	case !authorizeGroup(r, security.Read, req.Group):
 		whole = kerr.GroupAuthorizationFailed
 	}
-	refused := make([][]error, len(req.Topics))
+	rejected := make([][]error, len(req.Topics))
 	admitted := *req
 	admitted.Topics = nil
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		refused[i] = make([]error, len(topic.Partitions))
+		rejected[i] = make([]error, len(topic.Partitions))
 		known, found := topicByIDOrName(image, req.Version >= txnOffsetsByID, topic.TopicID, topic.Topic)
 		kept := kmsg.NewTxnOffsetCommitRequestTopic()
 		if found {
@@ -295,7 +288,7 @@ func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommi
 			if err == nil {
 				err = a.admitOffset(r, req.Version >= txnOffsetsByID, topic.Topic, known, found, topic.Partitions[k].Partition)
 			}
-			if refused[i][k] = err; err == nil {
+			if rejected[i][k] = err; err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
 			}
 		}
@@ -314,7 +307,7 @@ func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommi
 		for k := range req.Topics[i].Partitions {
 			p := kmsg.NewTxnOffsetCommitResponseTopicPartition()
 			p.Partition = req.Topics[i].Partitions[k].Partition
-			if err := refused[i][k]; err != nil {
+			if err := rejected[i][k]; err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.ErrorCode = txnOffsetCode(req.Version, results[0])
@@ -327,7 +320,7 @@ func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommi
 	return resp
 }
 
-// commitInTransaction commits what passed the checks; the results are flat, in order.
+// commitInTransaction commits validated offsets and returns one result per partition, in request order.
 func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) []error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
@@ -341,7 +334,7 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 	for i := range req.Topics {
 		for k := range req.Topics[i].Partitions {
 			if err != nil {
-				results = append(results, unanswered(err))
+				results = append(results, coordinatorError(err))
 			} else {
 				results = append(results, reply.Topics[i].Partitions[k].Err)
 			}
@@ -350,7 +343,7 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 	return results
 }
 
-// txnOffsetCode is what TxnOffsetCommit answers for one partition.
+// txnOffsetCode returns the TxnOffsetCommit error code for one partition.
 func txnOffsetCode(version int16, err error) int16 {
 	if errors.Is(err, broker.ErrTxnNetwork) {
 		err = kerr.CoordinatorLoadInProgress
@@ -360,7 +353,7 @@ func txnOffsetCode(version int16, err error) int16 {
 	case code == kerr.TransactionAbortable.Code && version < 4:
 		return kerr.InvalidTxnState.Code
 	case code == kerr.CoordinatorLoadInProgress.Code && version < 2:
-		return kerr.CoordinatorNotAvailable.Code // old clients do not know the other
+		return kerr.CoordinatorNotAvailable.Code // old clients do not retry COORDINATOR_LOAD_IN_PROGRESS
 	}
 	return code
 }
@@ -372,7 +365,7 @@ const (
 	tagTransactionClientHost = 10001
 )
 
-// describeTransactions shows transactional ids (KIP-664).
+// describeTransactions returns the state of transactional ids (KIP-664).
 func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range req.TransactionalIDs {
@@ -398,7 +391,7 @@ func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg
 		err = found.Err
 	}
 	if err != nil {
-		out.ErrorCode = errorCode(unanswered(err))
+		out.ErrorCode = errorCode(coordinatorError(err))
 		return
 	}
 	out.State, out.TimeoutMillis, out.StartTimestamp = found.State.String(), found.TimeoutMs, found.Start
@@ -422,9 +415,8 @@ func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg
 	}
 }
 
-// listTransactions lists the transactional ids that this broker coordinates (KIP-664).
-//
-// v1 by duration. v2 by a pattern of the id.
+// listTransactions lists the transactional ids that this broker coordinates (KIP-664). v1 adds a duration filter and v2
+// an id pattern.
 func (a *brokerAPI) listTransactions(r *network.Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	resp.UnknownStateFilters, resp.TransactionStates = []string{}, []kmsg.ListTransactionsResponseTransactionState{}
@@ -459,7 +451,7 @@ func (a *brokerAPI) listTransactions(r *network.Request, req *kmsg.ListTransacti
 		listed, err = matchingIDs(r.Context(), listed, pattern)
 	}
 	if err != nil {
-		resp.ErrorCode = errorCode(unanswered(err))
+		resp.ErrorCode = errorCode(coordinatorError(err))
 		return resp
 	}
 	for _, one := range listed {

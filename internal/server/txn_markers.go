@@ -10,21 +10,19 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// markersAtOnce bounds the markers that wait for their acknowledgement together.
-const markersAtOnce = 1000
+// maxMarkersInFlight limits the markers of one request that wait for replication at the same time.
+const maxMarkersInFlight = 1000
 
-// markedPartition is where a marker goes.
+// markedPartition identifies a marker by producer and partition.
 type markedPartition struct {
 	producerID int64
 	topic      string
 	partition  int32
 }
 
-// writeTxnMarkers ends transactions in partitions led here, and answers when the
-// in-sync replicas have the markers: what transaction coordinators ask for, and
-// administrators who abort a transaction that hangs.
-//
-// v1 flexible. v2 says which version of transactions the marker is of (KIP-1228).
+// writeTxnMarkers appends transaction markers to local leaders and responds once the ISR has them. It is sent by
+// transaction coordinators, and by administrators to abort a hanging transaction. v2 adds the transaction version
+// (KIP-1228).
 func (a *brokerAPI) writeTxnMarkers(r *network.Request, req *kmsg.WriteTxnMarkersRequest) *kmsg.WriteTxnMarkersResponse {
 	w := markerWriter{
 		write: func(markers []coordinator.Marker) [][]error { return a.Txn.AppendMarkers(r.Context(), markers) },
@@ -33,7 +31,7 @@ func (a *brokerAPI) writeTxnMarkers(r *network.Request, req *kmsg.WriteTxnMarker
 	allowed := authorizeCluster(r, security.Alter) || authorizeCluster(r, security.ClusterAction)
 	for i := range req.Markers {
 		if allowed {
-			w.add(&req.Markers[i], a.mayMark)
+			w.add(&req.Markers[i], a.checkMarker)
 		} else {
 			eachMarked(&req.Markers[i], func(p markedPartition) { w.codes[p] = kerr.ClusterAuthorizationFailed.Code })
 		}
@@ -51,16 +49,16 @@ func eachMarked(m *kmsg.WriteTxnMarkersRequestMarker, fn func(markedPartition)) 
 	}
 }
 
-// markerWriter writes the markers of a request, many together: they wait for their replicas at the same time.
+// markerWriter writes the markers of a request in batches, so that they are replicated concurrently.
 type markerWriter struct {
 	write   func([]coordinator.Marker) [][]error
-	codes   map[markedPartition]int16 // what became of each
-	markers []coordinator.Marker      // to be written
-	waiting map[markedPartition]bool  // where those go
+	codes   map[markedPartition]int16 // result of each marker
+	markers []coordinator.Marker      // next batch
+	waiting map[markedPartition]bool  // partitions in the next batch
 }
 
-// add takes one marker for all its partitions, once for one that is named twice, unless refuse says what is wrong with it.
-func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, refuse func(*kmsg.WriteTxnMarkersRequestMarker, markedPartition) *kerr.Error) {
+// add queues a marker once for each of its partitions, except those for which reject returns an error.
+func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, reject func(*kmsg.WriteTxnMarkersRequestMarker, markedPartition) *kerr.Error) {
 	marker := coordinator.Marker{
 		ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, Commit: m.Committed, CoordinatorEpoch: m.CoordinatorEpoch, Version: int16(m.TransactionVersion),
 	}
@@ -76,11 +74,11 @@ func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, refuse func(*km
 			return
 		}
 		named[p] = true
-		if w.waiting[p] || len(w.waiting) == markersAtOnce { // two of one producer are written in their order
+		if w.waiting[p] || len(w.waiting) == maxMarkersInFlight { // keeps a producer's markers in order
 			take()
 			w.flush()
 		}
-		if err := refuse(m, p); err != nil {
+		if err := reject(m, p); err != nil {
 			w.codes[p] = err.Code
 			return
 		}
@@ -90,7 +88,7 @@ func (w *markerWriter) add(m *kmsg.WriteTxnMarkersRequestMarker, refuse func(*km
 	take()
 }
 
-// flush writes what was added.
+// flush writes the queued markers and stores their results.
 func (w *markerWriter) flush() {
 	if len(w.markers) == 0 {
 		return
@@ -105,8 +103,8 @@ func (w *markerWriter) flush() {
 	clear(w.waiting)
 }
 
-// markerCode is what a transaction coordinator is told of one partition: a group coordinator that
-// is not ready is to be looked for anew.
+// markerCode returns the error code for one marker. Group coordinator errors become NOT_LEADER_OR_FOLLOWER, so that the
+// sender looks up the leader and retries.
 func markerCode(topic string, err error) int16 {
 	code := errorCode(err)
 	if topic == kafka.GroupTopic {
@@ -118,19 +116,19 @@ func markerCode(topic string, err error) int16 {
 	return code
 }
 
-// mayMark looks at what needs no log.
-func (a *brokerAPI) mayMark(m *kmsg.WriteTxnMarkersRequestMarker, p markedPartition) *kerr.Error {
+// checkMarker runs the checks that do not need the log.
+func (a *brokerAPI) checkMarker(m *kmsg.WriteTxnMarkersRequestMarker, p markedPartition) *kerr.Error {
 	if m.ProducerID < 0 || m.ProducerEpoch < 0 || m.TransactionVersion < 0 {
 		return kerr.InvalidRequest
 	}
 	if _, err := a.Replicas.Partition(p.topic, p.partition); err != nil {
-		return kerr.UnknownTopicOrPartition // whatever the reason that it is not here: its coordinator looks for the leader anew
+		return kerr.UnknownTopicOrPartition // makes the coordinator look up the leader again
 	}
 	return nil
 }
 
-// markersResponse answers by producer id, in the order of the request: two markers of
-// one producer have one answer, as in Kafka.
+// markersResponse groups results by producer id, in request order. As in Kafka, two markers for the same producer and
+// partition share one result.
 func markersResponse(req *kmsg.WriteTxnMarkersRequest, codes map[markedPartition]int16) *kmsg.WriteTxnMarkersResponse {
 	resp := req.ResponseKind().(*kmsg.WriteTxnMarkersResponse)
 	type inProducer struct {

@@ -57,14 +57,14 @@ func TestMarkersAreWrittenTogether(t *testing.T) {
 		t.Errorf("two of one producer: %+v, %v", calls, w.codes)
 	}
 	calls = nil
-	many := make([]int32, markersAtOnce+500)
+	many := make([]int32, maxMarkersInFlight+500)
 	for i := range many {
 		many[i] = int32(i) + 10
 	}
 	add(4, 0, many...)
 	add(5, 0, many[:100]...)
 	w.flush()
-	if len(calls) != 2 || len(calls[0][0].Partitions) != markersAtOnce || len(calls[1]) != 2 || len(calls[1][0].Partitions) != 500 {
+	if len(calls) != 2 || len(calls[0][0].Partitions) != maxMarkersInFlight || len(calls[1]) != 2 || len(calls[1][0].Partitions) != 500 {
 		t.Errorf("%d calls for many", len(calls))
 	}
 }

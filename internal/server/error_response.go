@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/quorum"
 )
 
-// failedResponse answers a request to a controller that failed as a whole: at the top where the answer has room
-// for an error there, else in each of the items that were asked for.
+// failedResponse builds the response to a controller request that failed as a whole. It sets the top-level error if the
+// response has one, and otherwise the error of every item.
 func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	code, message := errorCode(err), (*string)(nil)
 	var fault *controller.Error
@@ -99,23 +99,23 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		return resp
 	case *kmsg.AlterUserSCRAMCredentialsRequest:
 		resp := req.ResponseKind().(*kmsg.AlterUserSCRAMCredentialsResponse)
-		told := map[string]bool{}
-		tell := func(user string) {
-			if !told[user] {
+		seen := map[string]bool{}
+		report := func(user string) {
+			if !seen[user] {
 				resp.Results = append(resp.Results, alteredScram(user, code, message))
 			}
-			told[user] = true
+			seen[user] = true
 		}
 		for _, d := range req.Deletions {
-			tell(d.Name)
+			report(d.Name)
 		}
 		for _, u := range req.Upsertions {
-			tell(u.Name)
+			report(u.Name)
 		}
 		return resp
 	case *kmsg.ElectLeadersRequest:
 		resp := req.ResponseKind().(*kmsg.ElectLeadersResponse)
-		resp.ErrorCode = code // from v1 on
+		resp.ErrorCode = code // encoded from v1
 		for _, topic := range req.Topics {
 			t := kmsg.NewElectLeadersResponseTopic()
 			t.Topic = topic.Topic
@@ -172,7 +172,7 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	return resp
 }
 
-// orText is the message there is, or the error's own words.
+// orText returns message, or err's text if message is nil.
 func orText(message *string, err error) *string {
 	if message == nil {
 		message = new(err.Error())

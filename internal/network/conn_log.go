@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// connLinesPerSecond is how many lines about connections are shown in each second.
+// connLinesPerSecond limits the log messages about connections.
 const connLinesPerSecond = 20
 
-// tellConn writes a line about a connection. Lines at debug are never left out.
-func (s *Server) tellConn(level slog.Level, message string, args ...any) {
+// logConnection logs a connection event. Messages above debug level are rate limited.
+func (s *Server) logConnection(level slog.Level, message string, args ...any) {
 	if level > slog.LevelDebug {
 		ok, suppressed := s.lines.Allow(time.Now(), connLinesPerSecond)
 		if !ok {
