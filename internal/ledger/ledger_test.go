@@ -15,7 +15,7 @@ func newLogged() (*Ledger, *slog.Logger, *bytes.Buffer) {
 	return l, l.Logger(slog.New(slog.NewTextHandler(lines, nil))), lines
 }
 
-// One call makes the line, the count and the event, whose JSON is a format that stays.
+// Record produces the log line, the counter and the event, whose JSON format is stable.
 func TestOneCallMakesLineCountAndEvent(t *testing.T) {
 	l, logger, lines := newLogged()
 	Record(logger, Entry{Topic: "t", Partition: new(int32(2)), Reason: LogRecovered, Cause: "why", Info: TruncationInfo{From: 120, To: 90}})
@@ -38,7 +38,7 @@ func TestOneCallMakesLineCountAndEvent(t *testing.T) {
 	}
 }
 
-// A client that asks for the same missing offset in a loop makes two events and one line.
+// Repeated fetches of the same missing offset produce two events and one log line.
 func TestRepeatsAreCoalesced(t *testing.T) {
 	l, logger, lines := newLogged()
 	var clients sync.WaitGroup
@@ -57,8 +57,8 @@ func TestRepeatsAreCoalesced(t *testing.T) {
 	}
 }
 
-// A storm is summed up, counted as lost, and takes nothing from other kinds.
-func TestStormsAreSummedUp(t *testing.T) {
+// Events above the rate limit are summarized and counted as lost, without affecting other kinds.
+func TestOverflowIsSummarized(t *testing.T) {
 	l, now := New(1, "one"), time.Now()
 	l.record(Event{Time: now, Kind: Election})
 	for range perWindow + 5000 {
@@ -71,7 +71,8 @@ func TestStormsAreSummedUp(t *testing.T) {
 	}
 }
 
-// A full ring drops its oldest, which is a loss unless the topic has it; pages give the rest once, in order.
+// A full ring evicts its oldest event, which counts as lost unless it is in the topic. Paging returns the rest once, in
+// order.
 func TestRingsDropTheOldest(t *testing.T) {
 	l, now := New(1, "one"), time.Now()
 	l.Retained(ID{"one", 30})
@@ -101,8 +102,8 @@ func BenchmarkRecord(b *testing.B) {
 	}
 }
 
-// A warning in a storm is still a line of the log, and makes the sum a warning.
-func TestAStormHidesNoWarning(t *testing.T) {
+// A warning above the rate limit is still logged, and marks the summary as a warning.
+func TestOverflowHidesNoWarning(t *testing.T) {
 	l, logger, lines := newLogged()
 	for range perWindow {
 		Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
@@ -115,7 +116,7 @@ func TestAStormHidesNoWarning(t *testing.T) {
 	}
 }
 
-// A window forgets its repeats when it ends, which it also does when the clock is set back.
+// Coalescing restarts when the window ends or the clock moves back.
 func TestRepeatsEndWithTheirWindow(t *testing.T) {
 	for _, step := range []time.Duration{window, -time.Hour} {
 		l, now := New(1, "one"), time.Now()
@@ -137,7 +138,7 @@ func TestALongClientIDKeepsItsHost(t *testing.T) {
 	}
 }
 
-// Whoever deletes the ledger's topic or shortens its retention leaves a trace.
+// Deleting or reconfiguring the events topic is recorded as an event.
 func TestChangesToTheTopicAreEvents(t *testing.T) {
 	l, logger, _ := newLogged()
 	Record(logger, Entry{Reason: TopicDeleted, Topic: Topic, Info: AdminInfo{}})

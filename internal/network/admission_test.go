@@ -119,7 +119,7 @@ func TestAnnouncedSizeTakesNoMemoryFromOthers(t *testing.T) {
 	c := dialRaw(t, addr)
 	for _, b := range [][]byte{produceFrame(100_000), large} {
 		c.send(b)
-		c.wantAnswer(1)
+		c.wantResponse(1)
 	}
 	if n := s.Connections(); n != slow+1 {
 		t.Errorf("%d of %d connections are left", n, slow+1)
@@ -138,7 +138,7 @@ func TestTricklingSenderIsDisconnectedWhenOthersNeedItsMemory(t *testing.T) {
 		_, err := slow.Write([]byte{0})
 		return err != nil
 	})
-	other.wantAnswer(1)
+	other.wantResponse(1)
 }
 
 func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
@@ -149,7 +149,7 @@ func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
 	c.send(b[:5000])
 	waitFor(t, "the request to be queued", s.traffic.clients.receiving.grant(20_000).contended)
 	c.send(b[5000:])
-	c.wantAnswer(1)
+	c.wantResponse(1)
 }
 
 // A response is rebuilt in full once there is memory for it, and one above the limit is never completed.
@@ -170,11 +170,11 @@ func TestAmplifiedResponseIsBounded(t *testing.T) {
 	release := s.traffic.clients.sending.exhaust(t)
 	c := dialRaw(t, addr)
 	c.send(metadataFrame(1))
-	c.wantAnswer(1)
+	c.wantResponse(1)
 	c.send(metadataFrame(200))
 	waitFor(t, "the response to be queued", s.traffic.clients.sending.grant(1).contended)
 	release()
-	if n := len(c.wantAnswer(1)); n < 200*len(name) {
+	if n := len(c.wantResponse(1)); n < 200*len(name) {
 		t.Errorf("the response has only %d bytes", n)
 	}
 	c.send(metadataFrame(5000))

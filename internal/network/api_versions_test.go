@@ -15,7 +15,7 @@ import (
 
 const recordings = "../../test/reference/testdata/kafka-4.4.0/api/"
 
-// recorded reads an answer of Apache Kafka 4.4.0, from its correlation id on.
+// recorded returns a response recorded from Apache Kafka 4.4.0, starting at its correlation id.
 func recorded(t *testing.T, name string) []byte {
 	t.Helper()
 	text, err := os.ReadFile(recordings + name + ".hex")
@@ -50,9 +50,9 @@ func recordedFeatures(t *testing.T) Features {
 	return Features{Supported: resp.SupportedFeatures, Finalized: resp.FinalizedFeatures, FinalizedEpoch: resp.FinalizedFeaturesEpoch}
 }
 
-// With every API registered, our answers to ApiVersions are Kafka's own, byte for byte: all versions, an
-// unknown one, bad names, and other clusters and nodes, on either listener.
-func TestApiVersionsAnswersAsKafka(t *testing.T) {
+// With every API registered, ApiVersions responses equal Kafka's byte for byte on both listener types: all versions, an
+// unknown version, invalid software names, and wrong cluster and node ids.
+func TestApiVersionsMatchesKafka(t *testing.T) {
 	t.Parallel()
 	features := recordedFeatures(t)
 	s, _ := start(t, Options{
@@ -99,8 +99,7 @@ func TestApiVersionsAnswersAsKafka(t *testing.T) {
 	}
 }
 
-// withoutEpoch takes out of an answer what moves while Kafka is being recorded: the offset of the last
-// change of features.
+// withoutEpoch removes the finalized features epoch, which varies between recordings.
 func withoutEpoch(t *testing.T, b []byte, version int16) []byte {
 	t.Helper()
 	resp := kmsg.NewPtrApiVersionsResponse()
@@ -117,8 +116,8 @@ func withoutEpoch(t *testing.T, b []byte, version int16) []byte {
 	return append(b[:4:4], resp.AppendTo(nil)...)
 }
 
-// Client software must be one word of letters, digits, dots and dashes; what is not is refused with
-// INVALID_REQUEST, the connection lives on, and the census counts the rest.
+// A software name with characters other than letters, digits, dots and dashes gets INVALID_REQUEST and leaves the
+// connection open. Valid names are counted.
 func TestSoftwareNames(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{})
@@ -129,7 +128,7 @@ func TestSoftwareNames(t *testing.T) {
 		req.Version = 3
 		req.ClientSoftwareName, req.ClientSoftwareVersion = name, "1.0"
 		c.send(frame(req, 5))
-		body := c.wantAnswer(5)
+		body := c.wantResponse(5)
 		want := byte(42)
 		if plain.MatchString(name) {
 			want = 0
@@ -141,21 +140,21 @@ func TestSoftwareNames(t *testing.T) {
 	if n := len(s.Stats().Software); n != 4 {
 		t.Errorf("%d kinds of software are counted: %v", n, s.Stats().Software)
 	}
-	// Clients of older versions do not say what they are; one that has said so on this connection is not counted anew.
+	// Old versions carry no software name. They count as unknown unless the connection has already sent one.
 	old := dialRaw(t, addr)
 	for _, conn := range []*rawClient{c, old} {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.Version = 2
 		conn.send(frame(req, 6))
-		conn.wantAnswer(6)
+		conn.wantResponse(6)
 	}
 	if n := s.Stats().Software[[2]string{"unknown", "unknown"}]; n != 1 {
 		t.Errorf("%d unknown: %v", n, s.Stats().Software)
 	}
 }
 
-// The census does not grow with what clients make up.
-func TestCensusIsBounded(t *testing.T) {
+// Clients cannot grow the software counters without bound.
+func TestSoftwareCountersAreBounded(t *testing.T) {
 	t.Parallel()
 	m := newMetrics()
 	for i := range 10 * maxSoftware {

@@ -99,9 +99,8 @@ func TestBudgetIsNeverExceeded(t *testing.T) {
 	}
 }
 
-// No request of any API and version, made of as many of its smallest elements or tagged fields as fit,
-// decodes to more memory than the budget takes for it.
-func TestCostCoversWhatDecodingMakes(t *testing.T) {
+// For every API and version, the worst-case request decodes to no more memory than it is charged.
+func TestCostCoversDecodedSize(t *testing.T) {
 	if underRace {
 		t.Skip("allocations are larger under the race detector")
 	}
@@ -129,8 +128,7 @@ func TestCostCoversWhatDecodingMakes(t *testing.T) {
 	t.Logf("worst: %.1f bytes for each byte, %s", worst, worstName)
 }
 
-// floods makes one body for each array that the request has at its top, filled with minimal elements, and one
-// of tagged fields.
+// floods returns a request body for each top-level array, filled with minimal elements, and one full of tagged fields.
 func floods(t *testing.T, api wire.API, version int16) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{}
@@ -195,11 +193,11 @@ func setTag(message reflect.Value, tag uint32) {
 	message.FieldByName("UnknownTags").Addr().Interface().(*kmsg.Tags).Set(tag, nil)
 }
 
-// decodedBytes measures the memory that decoding a body makes.
+// decodedBytes measures the memory allocated by decoding a body.
 func decodedBytes(t *testing.T, key, version int16, body []byte) int64 {
 	t.Helper()
 	least := int64(math.MaxInt64)
-	for range 3 { // whatever else runs in the process can only add to it
+	for range 3 { // take the minimum: other goroutines allocate too
 		c := &conn{}
 		r := &Request{Key: key, Version: version}
 		var before, after runtime.MemStats
@@ -214,9 +212,9 @@ func decodedBytes(t *testing.T, key, version int16, body []byte) int64 {
 	return least
 }
 
-// A body that might decode to more than the budget is refused before it is read; a Produce request of the
-// same size is not.
-func TestTooCostlyIsRefused(t *testing.T) {
+// A body that could decode to more than the budget is rejected before it is read. A Produce request of the same size is
+// accepted.
+func TestTooCostlyIsRejected(t *testing.T) {
 	t.Parallel()
 	var costly *TooCostlyError
 	if _, err := decodeCost(3, 20<<20, DefaultRequestMemory); !errors.As(err, &costly) {
@@ -227,11 +225,10 @@ func TestTooCostlyIsRefused(t *testing.T) {
 	}
 }
 
-// Long answers that nobody reads take so much memory and no more: who does not read is cut off when others wait, and
-// those are served; what the answers were made of does not stay.
-func TestUnreadAnswersAreBounded(t *testing.T) {
+// Unread responses use bounded memory: a client that does not read is disconnected when others are waiting.
+func TestUnreadResponsesAreBounded(t *testing.T) {
 	t.Parallel()
-	const size = 16 << 20 // more than sockets hold
+	const size = 16 << 20 // larger than the socket buffers
 	topic := string(make([]byte, size))
 	s, addr := start(t, Options{RequestMemory: 64 << 20, Handlers: []Handler{metadataHandler(func(r *Request) Response {
 		resp := r.Msg.ResponseKind().(*kmsg.MetadataResponse)
@@ -266,8 +263,8 @@ func TestUnreadAnswersAreBounded(t *testing.T) {
 	waitFor(t, "the memory to be given back", func() bool { return s.traffic.clients.sending.used() == 0 })
 }
 
-// What controllers replicate the metadata log by is let in up to its largest batch, 8 MB, beside others, and with any
-// memory for requests that is configured; what decoding it makes is covered.
+// A raft request with the largest metadata batch (8 MB) is admitted under any memory setting, and its charge covers its
+// decoded size.
 func TestQuorumPeerIsNeverTooCostly(t *testing.T) {
 	if cost, err := decodeCost(wire.KeyQuorumPeer, 9<<20, DefaultRequestMemory); err != nil || cost > DefaultRequestMemory/2 {
 		t.Errorf("9 MB: %d, %v", cost, err)

@@ -5,10 +5,9 @@ import (
 	"time"
 )
 
-// Small Produce requests that come together are answered in order, whatever each has to wait for: nothing, something
-// that is there already, or something that comes later; a throttled one and one that wants no answer between them. What
-// precedes a closed connection is still answered.
-func TestPipelinedProduceIsAnsweredInOrder(t *testing.T) {
+// Pipelined Produce requests get their responses in order, whether they complete at once or later, are throttled or use
+// acks=0. Responses that precede a connection close are still sent.
+func TestPipelinedProduceRespondsInOrder(t *testing.T) {
 	t.Parallel()
 	const closing = 1000
 	closed := make(chan struct{})
@@ -44,7 +43,7 @@ func TestPipelinedProduceIsAnsweredInOrder(t *testing.T) {
 	var all []byte
 	var answered []int32
 	produced := 0
-	// produce adds a request, and says whether the handler's count makes it one of those without an answer.
+	// produce adds a request and reports whether the handler will send no response to it.
 	produce := func(correlation int32) (silent bool) {
 		all = append(all, frame(produceRequest(1), correlation)...)
 		produced++
@@ -64,7 +63,7 @@ func TestPipelinedProduceIsAnsweredInOrder(t *testing.T) {
 	produce(closing)
 	c.send(all)
 	for _, i := range answered {
-		c.wantAnswer(i)
+		c.wantResponse(i)
 	}
 	c.wantClosed()
 }

@@ -56,7 +56,7 @@ func (l testLog) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// rawClient speaks to the server byte by byte.
+// rawClient sends raw frames to the server.
 type rawClient struct {
 	t testing.TB
 	net.Conn
@@ -89,7 +89,7 @@ func (c *rawClient) send(b []byte) {
 	}
 }
 
-// response reads one answer and returns its correlation id and the rest.
+// response reads one response and returns its correlation id and body.
 func (c *rawClient) response() (int32, []byte) {
 	c.t.Helper()
 	f, err := wire.ReadFrame(c.r, 64<<20)
@@ -99,7 +99,7 @@ func (c *rawClient) response() (int32, []byte) {
 	return int32(binary.BigEndian.Uint32(f.B)), f.B[4:]
 }
 
-func (c *rawClient) wantAnswer(corr int32) []byte {
+func (c *rawClient) wantResponse(corr int32) []byte {
 	c.t.Helper()
 	got, body := c.response()
 	if got != corr {
@@ -108,7 +108,7 @@ func (c *rawClient) wantAnswer(corr int32) []byte {
 	return body
 }
 
-// wantClosed demands that the server closes without another byte.
+// wantClosed asserts that the server closes the connection without sending more bytes.
 func (c *rawClient) wantClosed() {
 	c.t.Helper()
 	rest, err := io.ReadAll(c.r)
@@ -145,8 +145,7 @@ func okMetadata(r *Request) Response { return Reply(r.Msg.ResponseKind()) }
 
 func okProduce(r *Request) Response { return Reply(r.Produce.ResponseKind()) }
 
-// Consecutive Produce requests of a connection overlap: each is appended while earlier ones wait, they
-// are answered in order, and another request starts only after them.
+// Consecutive Produce requests overlap and get responses in order. A request of another API starts only after them.
 func TestProduceOverlapsAndOthersWait(t *testing.T) {
 	t.Parallel()
 	var appended atomic.Int32
@@ -181,14 +180,14 @@ func TestProduceOverlapsAndOthersWait(t *testing.T) {
 	}
 	close(gates[0])
 	for want := range int32(4) {
-		c.wantAnswer(want)
+		c.wantResponse(want)
 	}
 	if got := metadataAfter.Load(); got != 3 {
 		t.Fatalf("the other request started after %d answers, want 3", got)
 	}
 }
 
-// A Produce request behind one of another kind starts only when that is done.
+// A Produce request waits for a preceding request of another API.
 func TestProduceWaitsForOthers(t *testing.T) {
 	t.Parallel()
 	produced := make(chan struct{})
@@ -207,15 +206,14 @@ func TestProduceWaitsForOthers(t *testing.T) {
 	}})
 	c := dialRaw(t, addr)
 	c.send(append(frame(metadataRequest(), 0), frame(produceRequest(-1), 1)...))
-	c.wantAnswer(0)
-	c.wantAnswer(1)
+	c.wantResponse(0)
+	c.wantResponse(1)
 	if <-overtaken {
 		t.Fatal("a Produce request ran before the request ahead of it was answered")
 	}
 }
 
-// No more Produce requests of one connection are in flight than the limit allows; the rest stays in
-// the socket and is served later.
+// Produce requests beyond MaxInFlight stay in the socket and are served later.
 func TestInFlightIsBounded(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
@@ -235,15 +233,14 @@ func TestInFlightIsBounded(t *testing.T) {
 	}
 	close(gate)
 	for i := range int32(10) {
-		c.wantAnswer(i)
+		c.wantResponse(i)
 	}
 	if most.Load() > 3 {
 		t.Fatalf("%d were in flight at once", most.Load())
 	}
 }
 
-// B-007: acks=0 gets no answer, so the next answer is that of the next request; when it fails the
-// connection is closed with no bytes sent for it.
+// B-007: a Produce with acks=0 gets no response, and closes the connection if it fails.
 func TestB007_acks_zero(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{Handlers: []Handler{
@@ -257,7 +254,7 @@ func TestB007_acks_zero(t *testing.T) {
 	}})
 	c := dialRaw(t, addr)
 	c.send(append(append(frame(produceRequest(0), 1), frame(produceRequest(0), 2)...), frame(metadataRequest(), 3)...))
-	c.wantAnswer(3)
+	c.wantResponse(3)
 
 	bad := produceRequest(0)
 	bad.Topics[0].Topic = "bad"
@@ -265,7 +262,7 @@ func TestB007_acks_zero(t *testing.T) {
 	c.wantClosed()
 }
 
-// Half a request and a cut connection: no handler runs, and the memory is given back.
+// A connection closed in the middle of a request runs no handler and releases its memory.
 func TestHalfARequestDoesNothing(t *testing.T) {
 	t.Parallel()
 	var ran atomic.Bool
@@ -299,9 +296,8 @@ func waitFor(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// Unknown keys and versions close the connection without an answer; so do frames that are too
-// large, too short, or not what their header says.
-func TestRefusedRequestsCloseTheConnection(t *testing.T) {
+// Unknown API keys and versions, and oversized, short or malformed frames, close the connection without a response.
+func TestRejectedRequestsCloseTheConnection(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{MaxRequest: 1 << 20, Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)}})
 	header := func(key, version int16) []byte {
@@ -332,8 +328,8 @@ func TestRefusedRequestsCloseTheConnection(t *testing.T) {
 	}
 }
 
-// B-015: a tiny request that claims 2^31 items, or lengths past its end, is refused for next to no
-// memory, while another connection goes on.
+// B-015: a tiny request with huge counts or lengths is rejected without allocating, and other connections are
+// unaffected.
 func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce), {Key: 1, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}}})
@@ -363,7 +359,7 @@ func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 			c.wantClosed()
 			c.Close()
 			other.send(frame(metadataRequest(), 7))
-			other.wantAnswer(7)
+			other.wantResponse(7)
 			if used := s.traffic.used(); used > 1<<20 {
 				t.Fatalf("%s: %d bytes of memory are taken", name, used)
 			}
@@ -371,7 +367,7 @@ func TestB015_large_counts_in_tiny_requests(t *testing.T) {
 	}
 }
 
-// A handler that panics costs its own connection only, and is counted.
+// A handler panic closes only its own connection, and is counted.
 func TestPanicClosesOneConnection(t *testing.T) {
 	t.Parallel()
 	var now atomic.Bool
@@ -387,7 +383,7 @@ func TestPanicClosesOneConnection(t *testing.T) {
 	})}})
 	other := dialRaw(t, addr)
 	other.send(frame(metadataRequest(), 1))
-	other.wantAnswer(1)
+	other.wantResponse(1)
 	now.Store(true)
 	for _, req := range []kmsg.Request{metadataRequest(), produceRequest(1)} {
 		c := dialRaw(t, addr)
@@ -396,14 +392,14 @@ func TestPanicClosesOneConnection(t *testing.T) {
 	}
 	now.Store(false)
 	other.send(frame(metadataRequest(), 2))
-	other.wantAnswer(2)
+	other.wantResponse(2)
 	if n := s.Stats().Panics; n != 2 {
 		t.Fatalf("%d panics are counted", n)
 	}
 }
 
-// An idle connection, and one that has sent half a frame, is closed after connections.max.idle.ms; one that
-// waits for its answer is not.
+// connections.max.idle.ms closes idle connections and those with a partial frame, but not one that is waiting for a
+// response.
 func TestIdleConnectionsAreClosed(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
@@ -416,24 +412,24 @@ func TestIdleConnectionsAreClosed(t *testing.T) {
 		c.wantClosed()
 	}
 	close(gate)
-	waiting.wantAnswer(1)
+	waiting.wantResponse(1)
 }
 
-// connections.max.idle.ms=-1 closes no connection for being idle, and max.connections=0 lets none in.
-func TestLimitsThatAreOffOrNothing(t *testing.T) {
+// connections.max.idle.ms=-1 disables the idle timeout, and max.connections=0 rejects all connections.
+func TestDisabledAndZeroLimits(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{MaxIdle: -1, Handlers: []Handler{metadataHandler(okMetadata)}})
 	c := dialRaw(t, addr)
 	for i := range int32(3) {
 		c.send(frame(metadataRequest(), i))
-		c.wantAnswer(i)
+		c.wantResponse(i)
 	}
 	_, addr = start(t, Options{Limits: &config.ConnectionLimits{}, Handlers: []Handler{metadataHandler(okMetadata)}})
 	dialRaw(t, addr).wantClosed()
 }
 
-// B-058: a reset connection wakes its parked request at once; a half-closed one is answered once; one that
-// does not read its answer is cut off.
+// B-058: a reset cancels a waiting request, a half-closed connection still gets its response, and a client that stops
+// reading is disconnected.
 func TestB058_vanished_clients(t *testing.T) {
 	t.Parallel()
 	parked, woken := make(chan struct{}, 1), make(chan struct{}, 1)
@@ -453,7 +449,7 @@ func TestB058_vanished_clients(t *testing.T) {
 			return Reply(resp)
 		}),
 	}})
-	for _, behind := range [][]byte{nil, frame(metadataRequest(), 2)} { // also with a request standing in the socket
+	for _, behind := range [][]byte{nil, frame(metadataRequest(), 2)} { // also with a pipelined request
 		c := dialRaw(t, addr)
 		c.send(append(frame(metadataRequest(), 1), behind...))
 		<-parked
@@ -468,7 +464,7 @@ func TestB058_vanished_clients(t *testing.T) {
 	if err := half.Conn.(*net.TCPConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
-	half.wantAnswer(3)
+	half.wantResponse(3)
 	half.wantClosed()
 
 	deaf := dialRaw(t, addr)
@@ -476,8 +472,8 @@ func TestB058_vanished_clients(t *testing.T) {
 	waitFor(t, "the deaf client's connection to end", func() bool { return s.Connections() == 0 })
 }
 
-// max.connections and max.connections.per.ip close what is too much at once, an override wins, and a place
-// becomes free when a connection ends.
+// max.connections and max.connections.per.ip reject excess connections, overrides take precedence, and closed
+// connections free their slots.
 func TestConnectionLimits(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]Options{
@@ -493,20 +489,20 @@ func TestConnectionLimits(t *testing.T) {
 			open := []*rawClient{dialRaw(t, addr), dialRaw(t, addr)}
 			for i, c := range open {
 				c.send(frame(metadataRequest(), int32(i)))
-				c.wantAnswer(int32(i))
+				c.wantResponse(int32(i))
 			}
 			dialRaw(t, addr).wantClosed()
 			open[0].Close()
 			waitFor(t, "a free place", func() bool { return s.Connections() == 1 })
 			c := dialRaw(t, addr)
 			c.send(frame(metadataRequest(), 9))
-			c.wantAnswer(9)
-			dialRaw(t, addr).wantClosed() // one place became free, not more
+			c.wantResponse(9)
+			dialRaw(t, addr).wantClosed() // exactly one slot was freed
 		})
 	}
 }
 
-// A muted connection is not read until the time is over, and then nothing of what was sent is missing.
+// A throttled connection is not read during the throttle time, and loses no request.
 func TestMutingLosesNothing(t *testing.T) {
 	t.Parallel()
 	const mute = 200 * time.Millisecond
@@ -514,18 +510,18 @@ func TestMutingLosesNothing(t *testing.T) {
 	c := dialRaw(t, addr)
 	begin := time.Now()
 	c.send(append(append(frame(metadataRequest(), 1), frame(metadataRequest(), 2)...), frame(metadataRequest(), 3)...))
-	c.wantAnswer(1)
+	c.wantResponse(1)
 	if late := time.Since(begin); late > mute {
 		t.Errorf("the answer itself was delayed by %v", late)
 	}
-	c.wantAnswer(2)
-	c.wantAnswer(3)
+	c.wantResponse(2)
+	c.wantResponse(3)
 	if took := time.Since(begin); took < 2*mute {
 		t.Errorf("three requests took %v", took)
 	}
 }
 
-// Shutdown answers what is in flight, wakes parked requests, closes all, and cuts off at its deadline.
+// Shutdown completes requests in flight, wakes waiting ones, and aborts the rest at its deadline.
 func TestShutdown(t *testing.T) {
 	t.Parallel()
 	started := make(chan struct{}, 2)
@@ -548,7 +544,7 @@ func TestShutdown(t *testing.T) {
 	if err := s.Shutdown(ctx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("got %v", err)
 	}
-	parked.wantAnswer(1)
+	parked.wantResponse(1)
 	for _, c := range []*rawClient{idle, parked, never} {
 		c.wantClosed()
 	}
@@ -585,18 +581,17 @@ func TestPortInUse(t *testing.T) {
 	}
 }
 
-// diskFile lends its file to sendfile.
+// diskFile supports sendfile.
 type diskFile struct{ *os.File }
 
 func (f diskFile) OSFile() (*os.File, bool) { return f.File, true }
 
-// bytesFile has no file to lend.
+// bytesFile does not support sendfile.
 type bytesFile struct{ *bytes.Reader }
 
 func (bytesFile) OSFile() (*os.File, bool) { return nil, false }
 
-// Ranges of files come out whole and in place, by sendfile and without, to several slow readers of one
-// file at once; a file that ends early closes the connection.
+// File ranges reach several slow readers intact, with and without sendfile. A short file closes the connection.
 func TestFetchFromFiles(t *testing.T) {
 	t.Parallel()
 	content := make([]byte, 3<<20)
@@ -646,7 +641,7 @@ func TestFetchFromFiles(t *testing.T) {
 			ask(c, int32(i%2), at, n)
 			resp := kmsg.NewPtrFetchResponse()
 			resp.Version = 11
-			if err := resp.ReadFrom(c.wantAnswer(1)); err != nil {
+			if err := resp.ReadFrom(c.wantResponse(1)); err != nil {
 				t.Error(err)
 				return
 			}
@@ -668,8 +663,7 @@ func TestFetchFromFiles(t *testing.T) {
 	waitFor(t, "every file to be let go", func() bool { return released.Load() == 10 })
 }
 
-// Properties of whole connections: whatever bytes come, the server does not panic, answers at most what
-// was asked, ends the connection when the client has, and gives all memory back.
+// For any input, the server does not panic, sends no extra responses, closes after the client, and releases all memory.
 func FuzzConnection(f *testing.F) {
 	f.Add(frame(metadataRequest(), 1))
 	f.Add(append(frame(produceRequest(1), 1), frame(metadataRequest(), 2)...))
@@ -677,7 +671,7 @@ func FuzzConnection(f *testing.F) {
 	s, addr := start(f, Options{MaxRequest: 1 << 20, MaxIdle: time.Second, Handlers: []Handler{metadataHandler(okMetadata), produceHandler(okProduce)}})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c := dialRaw(t, addr)
-		_, _ = c.Write(b) // may be cut off before the end
+		_, _ = c.Write(b) // the server may close early
 		_ = c.Conn.(*net.TCPConn).CloseWrite()
 		_, _ = io.Copy(io.Discard, c.r)
 		c.Close()
@@ -688,9 +682,8 @@ func FuzzConnection(f *testing.F) {
 	})
 }
 
-// A size above the limit is refused on sight: four bytes that claim 2 GiB end their
-// connection at once, not when it has been idle for long enough.
-func TestOversizedFrameIsRefusedBySizeAlone(t *testing.T) {
+// A size prefix above the limit closes the connection immediately.
+func TestOversizedFrameIsRejectedBySizeAlone(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{Handlers: []Handler{metadataHandler(okMetadata)}})
 	c := dialRaw(t, addr)

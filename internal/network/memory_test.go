@@ -16,11 +16,10 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// 200 connections that send large bodies at once (Produce of 4 MB, a claim of 100 MB with little behind it, a
-// Metadata request of 20 MB that would decode to 500 MB, and one under 1 MB that decodes to 40 MB) stay within 128 MB above idle, and another client
-// goes on throughout.
+// Under 200 connections with large, incomplete or highly amplifying requests, memory stays within 128 MB above idle and
+// another client is served throughout.
 func TestMemoryStaysWithinItsBudget(t *testing.T) {
-	// Not parallel: it measures the process. The limit is what a serving process sets for the collector.
+	// Not parallel, because it measures the whole process. A real node also sets a memory limit.
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(heapInUse() + 110<<20))
 	var served atomic.Int32
 	_, addr := start(t, Options{Handlers: []Handler{
@@ -74,7 +73,7 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 			}
 			begin := time.Now()
 			c.send(frame(metadataRequest(), i))
-			c.wantAnswer(i)
+			c.wantResponse(i)
 			slowest = max(slowest, time.Since(begin))
 		}
 	})
@@ -133,15 +132,15 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 	}
 }
 
-// heapInUse is what the process holds of the system for its heap and has not given back, in bytes.
+// heapInUse returns the heap bytes that the process has not released to the operating system.
 func heapInUse() int64 {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapSys - m.HeapReleased)
 }
 
-// A client that vanishes while its request waits for memory does not stay in line.
-func TestVanishedClientsLeaveTheLine(t *testing.T) {
+// A request that is queued for memory is dropped when its client disconnects.
+func TestDisconnectedClientsLeaveTheQueue(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{RequestMemory: 1 << 20, Handlers: []Handler{produceHandler(okProduce)}})
 	held := s.traffic.clients.receiving.grant(700 << 10)

@@ -2,5 +2,5 @@
 
 package network
 
-// underRace is set where the race detector makes allocations larger than they are.
+// underRace is set under the race detector, which inflates allocations.
 const underRace = true

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// A running server answers ApiVersions to a real client, and advertises what has a handler and nothing else.
+// A real client sees exactly the APIs that have a handler.
 func TestRealClientReadsVersions(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{Handlers: []Handler{
@@ -87,7 +87,7 @@ func TestAdminClientReadsVersions(t *testing.T) {
 	}
 }
 
-// Our own dialling end and the server understand each other.
+// The client in package wire can pipeline requests to the server.
 func TestOwnClientPipelines(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{Handlers: []Handler{metadataHandler(okMetadata)}})

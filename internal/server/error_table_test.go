@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// Every error that the rooms below name for requests has its place in the table: one that was forgotten would be answered
-// as an unknown server error.
+// Every exported error of the lower packages is in the error table. A missing one would become UNKNOWN_SERVER_ERROR.
 func TestEveryNamedErrorHasACode(t *testing.T) {
 	t.Parallel()
 	table, err := os.ReadFile("errors.go")
@@ -32,5 +31,5 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 	}
 }
 
-// inside are errors that never reach a client, since followers act on them, and some that are another's.
+// inside lists errors that never reach a client, or are aliases of other errors.
 var inside = map[string]bool{"replica.ErrCorrupt": true, "replica.ErrInvalidProducerEpoch": true, "replica.ErrInvalidTxnState": true, "replica.ErrLeaderFailed": true, "quorum.ErrNotController": true}

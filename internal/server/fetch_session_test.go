@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// sessionRequest is a fetch by id of n partitions of one topic.
+// sessionRequest returns a fetch of n partitions of one topic, by topic id.
 func sessionRequest(id, epoch, replica int32, n int) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.SessionID, req.SessionEpoch, req.ReplicaID = 13, id, epoch, replica
@@ -26,7 +26,7 @@ func sessionRequest(id, epoch, replica int32, n int) *kmsg.FetchRequest {
 	return req
 }
 
-// open begins a session and returns its id, 0 when there was no room.
+// open creates a session and returns its id, or 0 if the cache is full.
 func open(t *testing.T, c *fetchSessions, replica int32, n int) int32 {
 	t.Helper()
 	ctx, err := c.begin(sessionRequest(0, initialSessionEpoch, replica, n))
@@ -45,9 +45,8 @@ func alive(c *fetchSessions, id int32) bool {
 	return c.sessions[id] != nil
 }
 
-// With every slot taken a newcomer gets a session only if one has been idle for two minutes, or matters less: a
-// follower's matters more than a consumer's, and among equals the larger one, once the smaller has had its
-// two minutes.
+// A full cache evicts a session that has been idle for two minutes, a consumer's session for a follower's, or a smaller
+// session older than two minutes for a larger one.
 func TestFetchSessionEviction(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1000, 0)
@@ -86,8 +85,7 @@ func TestFetchSessionEviction(t *testing.T) {
 	}
 }
 
-// Without slots nobody gets a session. A session's epoch goes from the largest number to 1, never to 0, which would
-// ask for a new one.
+// With zero slots no session is created. The session epoch wraps to 1, because 0 requests a new session.
 func TestFetchSessionSlotsAndEpochs(t *testing.T) {
 	t.Parallel()
 	if id := open(t, newFetchSessions(0, 48<<20, time.Now), -1, 1); id != 0 {
@@ -106,9 +104,9 @@ func TestFetchSessionSlotsAndEpochs(t *testing.T) {
 	}
 }
 
-// An incremental answer names a partition when its high watermark or log start moved, when it has records, an
-// error or a redirection, each time these are there, and not when nothing is new.
-func TestFetchSessionAnswersWhatChanged(t *testing.T) {
+// An incremental response includes a partition only if it has records, an error, a redirection, or a new high watermark
+// or log start offset.
+func TestFetchSessionReturnsOnlyChanges(t *testing.T) {
 	t.Parallel()
 	c := newFetchSessions(10, 48<<20, time.Now)
 	id := open(t, c, -1, 1)
@@ -135,7 +133,7 @@ func TestFetchSessionAnswersWhatChanged(t *testing.T) {
 		{changed(func(f *fetched) { f.redirected = true }), true}, {changed(func(f *fetched) { f.redirected = true }), true}, {base, false},
 		{changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true}, {changed(func(f *fetched) { f.failed, f.highWatermark = true, -1 }), true},
 		{base, true}, {base, false},
-		// The end of an error is news even where nothing else has changed.
+		// Recovery from an error counts as a change.
 		{changed(func(f *fetched) { f.failed = true }), true}, {base, true}, {base, false},
 	} {
 		if got := first.include(step.say); got != step.want {
@@ -144,9 +142,9 @@ func TestFetchSessionAnswersWhatChanged(t *testing.T) {
 	}
 }
 
-// A follower takes no high watermark from an answer that makes it cut its log. When it asks from the cut it is told again, or
-// on an idle partition it would never be, nor the consumers that read from it.
-func TestAFollowerIsToldAgainAfterACut(t *testing.T) {
+// A follower ignores the high watermark in a response that makes it truncate. The next response must repeat it, or the
+// follower of an idle partition would never learn it.
+func TestHighWatermarkIsResentAfterFollowerTruncation(t *testing.T) {
 	t.Parallel()
 	c := newFetchSessions(10, 48<<20, time.Now)
 	id := open(t, c, 2, 1)
@@ -164,8 +162,8 @@ func TestAFollowerIsToldAgainAfterACut(t *testing.T) {
 	}
 }
 
-// All sessions together have a bound in memory: a newcomer that does not fit is served without a session, until
-// idle ones make room for it; a session that outgrows it ends, and its fetcher begins anew.
+// Sessions share a memory limit. A fetcher that does not fit gets no session until idle ones are evicted, and a session
+// that outgrows the limit is closed.
 func TestFetchSessionsAreBoundedInMemory(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1000, 0)

@@ -15,10 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// A request that no controller took is answered in its own form: 7 when none was
-// found in time, -1 when one answered oddly, and a closed connection when the
-// controller does not know the version.
-func TestM026_requests_that_no_controller_took(t *testing.T) {
+// A request that cannot be forwarded gets REQUEST_TIMED_OUT without a controller, UNKNOWN_SERVER_ERROR after an invalid
+// response, and a closed connection if the controller lacks the version.
+func TestM026_forwarding_failures(t *testing.T) {
 	t.Parallel()
 	keys := slices.Sorted(maps.Keys(forwardableHandlers()))
 	for _, key := range keys {

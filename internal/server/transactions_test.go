@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// A pattern is of the whole id, and one that only parentheses around it make valid is not.
+// A pattern must match the whole id, and must be valid without the parentheses added for anchoring.
 func TestWholePattern(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]bool{"a|bc": true, "b": false, "bc.*": true} {

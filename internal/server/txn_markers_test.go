@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 )
 
-// The markers of a request are written together, up to a bound of partitions; two of one producer for one partition one
-// after the other, and the answer is the later one's.
+// Markers are written in bounded batches. Two markers for the same producer and partition are written in order, and the
+// later result is returned.
 func TestMarkersAreWrittenTogether(t *testing.T) {
 	t.Parallel()
 	var calls [][]coordinator.Marker

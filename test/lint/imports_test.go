@@ -82,7 +82,7 @@ type goPackage struct {
 
 func listPackages(t *testing.T, patterns ...string) []goPackage {
 	t.Helper()
-	// With the tags that add to packages: what they link counts too.
+	// Include files behind build tags, whose imports must follow the layers too.
 	command := exec.Command("go", append([]string{"list", "-tags=mutants,failpoints", "-deps=false", "-json=ImportPath,Imports,Deps"}, patterns...)...)
 	command.Dir = root(t)
 	output, err := command.Output()

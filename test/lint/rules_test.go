@@ -14,8 +14,7 @@ import (
 	"testing"
 )
 
-// rule is one habit of the house: a pattern that must not appear in some files,
-// and what to write instead.
+// rule is a pattern that must not appear in certain files, with advice on what to write instead.
 type rule struct {
 	name    string
 	pattern *regexp.Regexp
@@ -25,11 +24,11 @@ type rule struct {
 
 func isTest(path string) bool { return strings.HasSuffix(path, "_test.go") }
 
-func under(path string, rooms ...string) bool {
-	return slices.ContainsFunc(rooms, func(room string) bool { return strings.HasPrefix(path, room+"/") })
+func under(path string, dirs ...string) bool {
+	return slices.ContainsFunc(dirs, func(room string) bool { return strings.HasPrefix(path, room+"/") })
 }
 
-// pure says that a file belongs to a state machine or a format: what it does follows from its arguments alone.
+// pure reports whether a file belongs to a package that must be deterministic and free of IO.
 func pure(path string) bool {
 	i := layerOf(filepath.Dir(path))
 	return !isTest(path) && i >= 0 && layers[i].traits&noEffects != 0
@@ -130,11 +129,10 @@ func files(t *testing.T) []string {
 	return found
 }
 
-// exempt marks a line whose breach of a rule has a reason written beside it.
+// exempt marks a line that may break a rule. The reason follows it.
 const exempt = "lint:allow "
 
-// No file breaks a rule of the house; the message says what to write instead.
-func TestHouseRules(t *testing.T) {
+func TestSourceRules(t *testing.T) {
 	t.Parallel()
 	for _, path := range files(t) {
 		file, err := os.Open(filepath.Join(root(t), path))
@@ -161,8 +159,7 @@ func TestHouseRules(t *testing.T) {
 	}
 }
 
-// A file has one subject: none outside tests grows past 900 lines, and no package
-// is a drawer for odds and ends.
+// No production file exceeds 900 lines, and no package has a generic name such as util.
 func TestFilesAndPackagesHaveOneSubject(t *testing.T) {
 	t.Parallel()
 	for _, path := range files(t) {
@@ -223,7 +220,6 @@ func opensWithComment(file *ast.File, function *ast.FuncDecl) bool {
 	})
 }
 
-// Every package says in its doc comment what lives there.
 func TestPackagesHaveADocComment(t *testing.T) {
 	t.Parallel()
 	command := exec.Command("go", "list", "-buildvcs=false", "-f", "{{.ImportPath}}\t{{.Doc}}", "./...")
