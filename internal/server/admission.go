@@ -35,7 +35,7 @@ type budgets struct {
 
 func newBudgets(n int64) *budgets {
 	return &budgets{
-		receiving: newBudget(n/4, n/2, n/4),
+		receiving: newBudget(n/8, n/2, n/4),
 		appending: newBudget(n/4, n/2, n/2),
 		decoding:  newBudget(n/8, n/8, n/8),
 		handling:  newBudget(n/2, n/4, n/4),

@@ -52,7 +52,10 @@ func (a *brokerAPI) handleFetch(r *Request) Response {
 	// The read results, about half of the cost, stay in memory until the response is sent.
 	if !r.trySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
-		if err := r.awaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+		if size := cost/2 + int64(resp.BufferSize()); size > responseAllowance && size <= cost {
+			// Sent under the request's own memory, so that a preempted poll does not queue behind slow readers.
+			r.sending, r.handling = r.handling, nil
+		} else if err := r.awaitSending(size); err != nil {
 			release()
 			return CloseConnection(err)
 		}

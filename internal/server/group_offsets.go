@@ -49,6 +49,7 @@ func (a *brokerAPI) offsetCommit(r *Request, req *kmsg.OffsetCommitRequest) *kms
 		results = a.commitAdmitted(r, &admitted)
 	}
 	resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
+	resp.Topics = make([]kmsg.OffsetCommitResponseTopic, 0, len(req.Topics))
 	for i := range req.Topics {
 		out := kmsg.NewOffsetCommitResponseTopic()
 		out.Topic, out.TopicID = req.Topics[i].Topic, req.Topics[i].TopicID

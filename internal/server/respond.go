@@ -21,7 +21,7 @@ const writeStep = 256 << 10
 // sendfileStep is the same for sendfile, which returns when the socket is full in any case.
 const sendfileStep = 1 << 20
 
-// write sends r's response, if it has one. While the client reads, only the sending budget is held.
+// write sends r's response, if it has one. While the client reads, only r.sending is held.
 func (c *conn) write(r *Request) error {
 	if r.resp.release != nil {
 		defer r.resp.release()

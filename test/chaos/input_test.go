@@ -56,11 +56,14 @@ func TestMemoryUnderBadInput(t *testing.T) {
 		{"20 MB Metadata", 4, func(i int) error { return n.spit(topics) }},
 		{"20 MB OffsetCommit", 4, func(i int) error { return n.spit(offsets) }},
 		{"1 MB Metadata", 50, func(i int) error { return n.spit(fewerTopics) }},
-		{"half a 20 MB Produce, held open", 50, func(i int) error { return n.spit(half) }},
-		// Last, because the node is still serving these after their clients have left.
 		{"200 KB OffsetCommit", 100, func(i int) error { return n.spit(fewerOffsets) }},
+		{"half a 20 MB Produce, held open", 50, func(i int) error { return n.spit(half) }},
 	}
 	for _, attack := range attacks {
+		// A new process, because the previous attack's requests are still queued after their clients have left.
+		n.kill()
+		n.start()
+		n.mustAck("probe", "probe-1")
 		t.Run(attack.name, func(t *testing.T) {
 			if err := probe.ResetPeak(n.pid()); err != nil {
 				t.Fatal(err)

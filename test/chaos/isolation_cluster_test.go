@@ -171,6 +171,7 @@ func (c *limitedCluster) beside(t *testing.T, name string, victim []kmsg.Request
 	t.Run(name, func(t *testing.T) {
 		var stop atomic.Bool
 		var slowest time.Duration
+		var slowestAPI string
 		var running sync.WaitGroup
 		running.Go(func() {
 			for last := false; !last; time.Sleep(20 * time.Millisecond) {
@@ -181,7 +182,9 @@ func (c *limitedCluster) beside(t *testing.T, name string, victim []kmsg.Request
 						t.Errorf("well-behaved client: %v", err)
 						return
 					}
-					slowest = max(slowest, time.Since(start))
+					if took := time.Since(start).Round(time.Millisecond); took > slowest {
+						slowest, slowestAPI = took, kmsg.NameForKey(req.Key())
+					}
 				}
 			}
 		})
@@ -196,7 +199,7 @@ func (c *limitedCluster) beside(t *testing.T, name string, victim []kmsg.Request
 				}
 				peaks = append(peaks, peak>>20)
 			}
-			t.Logf("peak RSS %v MB, slowest well-behaved request %v", peaks, slowest.Round(time.Millisecond))
+			t.Logf("peak RSS %v MB, slowest well-behaved request: %s, %v", peaks, slowestAPI, slowest)
 		}()
 		attack(t)
 	})
