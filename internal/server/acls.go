@@ -8,32 +8,27 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Access rules (KIP-140, KIP-290) are records of the metadata log. Without an authorizer, which would look at them, they
-// can be neither seen nor changed: SECURITY_DISABLED.
+// ACLs (KIP-140, KIP-290) are stored in the metadata log. Without an authorizer, the ACL APIs return SECURITY_DISABLED.
 
-// errUnknownElement is a filter or rule with a code that means "unknown", which no client that knows its own words
-// sends: it ends the connection.
-var errUnknownElement = errors.New("an access rule or filter with an unknown element")
+// errUnknownElement reports an ACL or filter with an UNKNOWN enum value. It closes the connection.
+var errUnknownElement = errors.New("ACL or ACL filter contains an unknown element")
 
-// noAuthorizer is SECURITY_DISABLED in the words of those requests.
+// noAuthorizer is the SECURITY_DISABLED error of CreateAcls and DeleteAcls.
 var noAuthorizer = &controller.Error{Err: kerr.SecurityDisabled, Message: "No Authorizer is configured."}
 
-// hasAuthorizer says whether somebody looks at access rules.
-func (r *Request) hasAuthorizer() bool {
-	_, none := r.conn.srv.opts.Authorizer.(security.AllowAll)
-	return !none
+func (a *brokerAPI) describeACLs(r *network.Request) network.Response {
+	return describedACLs(r, a.image())
 }
 
-func (a *brokerAPI) describeACLs(r *Request) Response { return describedACLs(r, a.image()) }
-
-func (a *ControllerAPI) describeACLs(r *Request) Response {
+func (a *ControllerAPI) describeACLs(r *network.Request) network.Response {
 	return describedACLs(r, a.host.Committed())
 }
 
-func describedACLs(r *Request, image *metadata.Image) Response {
+func describedACLs(r *network.Request, image *metadata.Image) network.Response {
 	req := r.Msg.(*kmsg.DescribeACLsRequest)
 	resp := req.ResponseKind().(*kmsg.DescribeACLsResponse)
 	filter := controller.ACLFilter{
@@ -42,13 +37,13 @@ func describedACLs(r *Request, image *metadata.Image) Response {
 	}
 	switch {
 	case filter.Unknown():
-		return CloseConnection(errUnknownElement)
-	case !r.mayCluster(security.Describe):
+		return network.CloseConnection(errUnknownElement)
+	case !authorizeCluster(r, security.Describe):
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
-		return Reply(resp)
-	case !r.hasAuthorizer():
+		return network.Reply(resp)
+	case !r.HasAuthorizer():
 		resp.ErrorCode, resp.ErrorMessage = kerr.SecurityDisabled.Code, new("No Authorizer is configured on the broker")
-		return Reply(resp)
+		return network.Reply(resp)
 	}
 	resp.ErrorMessage = new("")
 	for _, rule := range controller.DescribeACLs(image, filter) {
@@ -63,10 +58,10 @@ func describedACLs(r *Request, image *metadata.Image) Response {
 		resource := &resp.Resources[len(resp.Resources)-1]
 		resource.ACLs = append(resource.ACLs, one)
 	}
-	return Reply(resp)
+	return network.Reply(resp)
 }
 
-func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateACLsRequest)
 	for _, c := range req.Creations {
 		rule := controller.ACLFilter{ResourceType: int8(c.ResourceType), PatternType: int8(c.ResourcePatternType), Operation: int8(c.Operation), PermissionType: int8(c.PermissionType)}
@@ -74,7 +69,7 @@ func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
 			return nil, errUnknownElement
 		}
 	}
-	if err := r.mayChangeACLs(); err != nil {
+	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
 	reply, err := do[controller.CreateACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.CreateACLs(at, req) })
@@ -93,18 +88,18 @@ func (a *ControllerAPI) createACLs(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// mayChangeACLs is why the client may not, nil if it may.
-func (r *Request) mayChangeACLs() error {
+// checkAlterACLs returns an error unless the client may change ACLs.
+func checkAlterACLs(r *network.Request) error {
 	switch {
-	case !r.mayCluster(security.Alter):
+	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed
-	case !r.hasAuthorizer():
+	case !r.HasAuthorizer():
 		return noAuthorizer
 	}
 	return nil
 }
 
-func (a *ControllerAPI) deleteACLs(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteACLsRequest)
 	for _, f := range req.Filters {
 		filter := controller.ACLFilter{ResourceType: int8(f.ResourceType), PatternType: int8(f.ResourcePatternType), Operation: int8(f.Operation), PermissionType: int8(f.PermissionType)}
@@ -112,7 +107,7 @@ func (a *ControllerAPI) deleteACLs(r *Request) (kmsg.Response, error) {
 			return nil, errUnknownElement
 		}
 	}
-	if err := r.mayChangeACLs(); err != nil {
+	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
 	reply, err := do[controller.DeleteACLsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.DeleteACLs(at, req) })

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -16,8 +17,9 @@ const (
 	controllerEndpoints int8 = 2
 )
 
-// describeCluster lists brokers. v1 endpoint type. v2 fenced brokers. Ours: the cause ledger, see wire.TagLedger.
-func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
+// describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
+// tagged field wire.TagLedger.
+func (a *brokerAPI) describeCluster(r *network.Request, req *kmsg.DescribeClusterRequest) *kmsg.DescribeClusterResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID, resp.ClusterAuthorizedOperations = -1, operationsUnknown
 	resp.EndpointType = brokerEndpoints
@@ -29,8 +31,8 @@ func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest
 		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
 		return resp
 	}
-	if asked := wire.LedgerField(&req.UnknownTags); asked != nil {
-		page, err := a.readLedger(r, asked)
+	if requested := wire.LedgerField(&req.UnknownTags); requested != nil {
+		page, err := a.readLedger(r, requested)
 		if resp.ErrorCode = errorCode(err); err != nil {
 			return resp
 		}
@@ -40,8 +42,8 @@ func (a *brokerAPI) describeCluster(r *Request, req *kmsg.DescribeClusterRequest
 	resp.ClusterID = a.ClusterID
 	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = 0
-		if r.mayCluster(security.Describe) {
-			resp.ClusterAuthorizedOperations = r.operations(security.TheCluster, clusterOperations)
+		if authorizeCluster(r, security.Describe) {
+			resp.ClusterAuthorizedOperations = authorizedOperations(r, security.TheCluster, clusterOperations)
 		}
 	}
 	var alive []int32

@@ -9,19 +9,18 @@ import (
 
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// servesConsumerGroups says whether groups of the consumer protocol are served: the cluster's features have them, and
-// this broker's settings do not forbid them.
+// servesConsumerGroups reports whether both group.version and this broker's settings enable KIP-848 groups.
 func (a *brokerAPI) servesConsumerGroups() bool {
 	return a.image().Feature(metadata.FeatureGroup) >= 1 && slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.ConsumerType)
 }
 
-// consumerGroupHeartbeat lets a member of the consumer protocol (KIP-848) join, go on, or leave.
-//
-// v1 regular expressions, member ids made by clients.
-func (a *brokerAPI) consumerGroupHeartbeat(r *Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
+// consumerGroupHeartbeat handles a KIP-848 member's join, heartbeat or leave. v1 adds regular expressions and
+// client-generated member ids.
+func (a *brokerAPI) consumerGroupHeartbeat(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) *kmsg.ConsumerGroupHeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupHeartbeatResponse)
 	reply, err := a.heartbeatConsumer(r, req)
 	if err == nil {
@@ -45,23 +44,23 @@ func (a *brokerAPI) consumerGroupHeartbeat(r *Request, req *kmsg.ConsumerGroupHe
 	return resp
 }
 
-func (a *brokerAPI) heartbeatConsumer(r *Request, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
+func (a *brokerAPI) heartbeatConsumer(r *network.Request, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
 	if !a.servesConsumerGroups() {
 		return nil, kerr.UnsupportedVersion
 	}
-	if !r.mayGroup(security.Read, req.Group) {
+	if !authorizeGroup(r, security.Read, req.Group) {
 		return nil, kerr.GroupAuthorizationFailed
 	}
 	for _, topic := range req.SubscribedTopicNames {
-		if !r.mayTopic(security.Describe, topic) {
+		if !authorizeTopic(r, security.Describe, topic) {
 			return nil, kerr.TopicAuthorizationFailed
 		}
 	}
-	mayDescribe := func(topic string) bool { return r.mayTopic(security.Describe, topic) }
+	mayDescribe := func(topic string) bool { return authorizeTopic(r, security.Describe, topic) }
 	return a.Groups.ConsumerGroupHeartbeat(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), MayDescribe: mayDescribe}, req)
 }
 
-// messageOf is what a client is told beside the code of an error.
+// messageOf returns the error message to send with err's code.
 func messageOf(err error) *string {
 	text := err.Error()
 	var known *kerr.Error
@@ -71,8 +70,8 @@ func messageOf(err error) *string {
 	return &text
 }
 
-// consumerGroupDescribe shows groups of the consumer protocol. v1 says which members speak the classic one.
-func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
+// consumerGroupDescribe describes KIP-848 groups. v1 adds the member type.
+func (a *brokerAPI) consumerGroupDescribe(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest) *kmsg.ConsumerGroupDescribeResponse {
 	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	for _, id := range req.Groups {
 		out := kmsg.NewConsumerGroupDescribeResponseGroup()
@@ -87,7 +86,7 @@ func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDes
 				out.ErrorMessage = kmsg.StringPtr("Group " + id + " not found.")
 			}
 		}
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.Groups = append(resp.Groups, out)
@@ -95,11 +94,11 @@ func (a *brokerAPI) consumerGroupDescribe(r *Request, req *kmsg.ConsumerGroupDes
 	return resp
 }
 
-func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
+func (a *brokerAPI) describeConsumerGroup(r *network.Request, req *kmsg.ConsumerGroupDescribeRequest, out *kmsg.ConsumerGroupDescribeResponseGroup) error {
 	switch {
 	case !a.servesConsumerGroups():
 		return kerr.UnsupportedVersion
-	case !r.mayGroup(security.Describe, out.Group):
+	case !authorizeGroup(r, security.Describe, out.Group):
 		return kerr.GroupAuthorizationFailed
 	case out.Group == "":
 		return group.ErrInvalidGroupID
@@ -115,7 +114,7 @@ func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDes
 	for _, m := range described.Members {
 		for _, list := range [][]group.DescribedTopic{m.Assigned, m.Target} {
 			for _, t := range list {
-				if !r.mayTopic(security.Describe, t.Topic) {
+				if !authorizeTopic(r, security.Describe, t.Topic) {
 					return kerr.TopicAuthorizationFailed
 				}
 			}
@@ -132,7 +131,7 @@ func (a *brokerAPI) describeConsumerGroup(r *Request, req *kmsg.ConsumerGroupDes
 		out.Members = append(out.Members, member)
 	}
 	if req.IncludeAuthorizedOperations {
-		out.AuthorizedOperations = r.operations(security.Resource{Type: security.Group, Name: out.Group}, groupOperations)
+		out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: out.Group}, groupOperations)
 	}
 	return nil
 }

@@ -8,14 +8,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// electLeaders elects preferred leaders, or (v1, KIP-460) any live replica where there is no leader.
-func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
+// electLeaders runs preferred leader elections or, from v1, unclean elections (KIP-460).
+func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ElectLeadersRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.ElectLeadersReply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return c.ElectLeaders(at, req) })
@@ -37,11 +38,10 @@ func (a *ControllerAPI) electLeaders(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// alterReassignments moves partitions to other replicas, or cancels moves (KIP-455). v1 may forbid that the replication
-// factor changes (KIP-860).
-func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
+// alterReassignments starts or cancels reassignments (KIP-455). v1 can forbid replication factor changes (KIP-860).
+func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.AlterReassignmentsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -66,10 +66,10 @@ func (a *ControllerAPI) alterReassignments(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// listReassignments lists the partitions that are on the move.
-func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
+// listReassignments lists the reassignments in progress.
+func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ListPartitionReassignmentsRequest)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := a.host.Do(r.Context(), func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
@@ -94,10 +94,10 @@ func (a *ControllerAPI) listReassignments(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// unregisterBroker removes a broker from the cluster's metadata (KIP-631): one that will not come back.
-func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
+// unregisterBroker removes a decommissioned broker's registration (KIP-631).
+func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterBrokerRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	_, err := a.host.Do(r.Context(), func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
@@ -109,10 +109,10 @@ func (a *ControllerAPI) unregisterBroker(r *Request) (kmsg.Response, error) {
 	return req.ResponseKind(), nil
 }
 
-// unregisterController removes a controller that has no vote from the cluster's metadata: one that will not come back.
-func (a *ControllerAPI) unregisterController(r *Request) (kmsg.Response, error) {
+// unregisterController removes the registration of a controller that is no longer a voter.
+func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.UnregisterControllerRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool { return v.VoterID == req.ControllerID })

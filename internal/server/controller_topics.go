@@ -7,17 +7,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/controller"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// createTopics makes topics. v5 answers with effective settings. v7 with ids. Names
-// that may not be created are answered after all others.
-func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
+// createTopics creates topics. v5 returns the effective settings and v7 the topic ids. Unauthorized topics come last in
+// the response.
+func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	everything := r.mayCluster(security.Create)
+	everything := authorizeCluster(r, security.Create)
 	allowed := *req
 	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreateTopicsRequestTopic) bool {
-		return !everything && !r.mayTopic(security.Create, t.Topic)
+		return !everything && !authorizeTopic(r, security.Create, t.Topic)
 	})
 	reply, throttle, err := doCharged[controller.CreateTopicsReply](a, r, 6, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreateTopics(at, &allowed)
@@ -32,7 +33,7 @@ func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
 	}
 	for i := range req.Topics {
 		name := req.Topics[i].Topic
-		if !everything && !r.mayTopic(security.Create, name) {
+		if !everything && !authorizeTopic(r, security.Create, name) {
 			t := kmsg.NewCreateTopicsResponseTopic()
 			t.Topic, t.ErrorCode, t.NumPartitions, t.ReplicationFactor = name, kerr.TopicAuthorizationFailed.Code, -1, -1
 			resp.Topics = append(resp.Topics, t)
@@ -41,7 +42,7 @@ func (a *ControllerAPI) createTopics(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
+func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.CreateTopicsResponseTopic {
 	t := kmsg.NewCreateTopicsResponseTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor, t.Configs = created.Name, -1, -1, []kmsg.CreateTopicsResponseTopicConfig{}
 	if created.Err != nil {
@@ -49,7 +50,7 @@ func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopic
 		return t
 	}
 	t.TopicID = created.TopicID
-	if !r.mayTopic(security.DescribeConfigs, created.Name) {
+	if !authorizeTopic(r, security.DescribeConfigs, created.Name) {
 		t.ConfigErrorCode, t.Configs = kerr.TopicAuthorizationFailed.Code, nil
 		return t
 	}
@@ -64,9 +65,9 @@ func createdTopic(r *Request, created *controller.CreatedTopic) kmsg.CreateTopic
 	return t
 }
 
-// deleteTopics removes topics by name, from v6 on also by id. Whoever may not
-// describe a topic learns neither its name nor whether it exists.
-func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
+// deleteTopics deletes topics by name or, from v6, by id. Without DESCRIBE permission, the response reveals neither a
+// topic's name nor whether it exists.
+func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteTopicsRequest)
 	image := a.host.Committed()
 	wanted := slices.Clone(req.Topics)
@@ -83,16 +84,16 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 		} else if topic, ok := image.TopicByID(t.TopicID); ok {
 			name = topic.Name
 		}
-		refused := kmsg.NewDeleteTopicsResponseTopic()
-		refused.Topic, refused.TopicID, refused.ErrorCode = t.Topic, t.TopicID, kerr.TopicAuthorizationFailed.Code
+		rejected := kmsg.NewDeleteTopicsResponseTopic()
+		rejected.Topic, rejected.TopicID, rejected.ErrorCode = t.Topic, t.TopicID, kerr.TopicAuthorizationFailed.Code
 		switch {
 		case name == "":
 			allowed.Topics = append(allowed.Topics, t)
-		case !r.mayTopic(security.Describe, name):
-			resp.Topics = append(resp.Topics, refused)
-		case !r.mayTopic(security.Delete, name):
-			refused.Topic = &name
-			resp.Topics = append(resp.Topics, refused)
+		case !authorizeTopic(r, security.Describe, name):
+			resp.Topics = append(resp.Topics, rejected)
+		case !authorizeTopic(r, security.Delete, name):
+			rejected.Topic = &name
+			resp.Topics = append(resp.Topics, rejected)
 		default:
 			allowed.Topics = append(allowed.Topics, t)
 		}
@@ -110,7 +111,7 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 	for _, deleted := range reply.Topics {
 		t := kmsg.NewDeleteTopicsResponseTopic()
 		if t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID; t.TopicID == [16]byte{} && protocolError(deleted.Err) != kerr.InvalidRequest {
-			t.Topic = &deleted.Name // asked for by name, be it the empty one
+			t.Topic = &deleted.Name // requested by name, possibly an empty one
 		}
 		t.ErrorCode, t.ErrorMessage = faultCode(deleted.Err), faultMessage(deleted.Err)
 		resp.Topics = append(resp.Topics, t)
@@ -118,11 +119,11 @@ func (a *ControllerAPI) deleteTopics(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-// createPartitions grows topics.
-func (a *ControllerAPI) createPartitions(r *Request) (kmsg.Response, error) {
+// createPartitions adds partitions to topics.
+func (a *ControllerAPI) createPartitions(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreatePartitionsRequest)
 	allowed := *req
-	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !r.mayTopic(security.Alter, t.Topic) })
+	allowed.Topics = slices.DeleteFunc(slices.Clone(req.Topics), func(t kmsg.CreatePartitionsRequestTopic) bool { return !authorizeTopic(r, security.Alter, t.Topic) })
 	reply, throttle, err := doCharged[controller.CreatePartitionsReply](a, r, 3, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreatePartitions(at, &allowed)
 	})
@@ -137,7 +138,7 @@ func (a *ControllerAPI) createPartitions(r *Request) (kmsg.Response, error) {
 		resp.Topics = append(resp.Topics, t)
 	}
 	for i := range req.Topics {
-		if name := req.Topics[i].Topic; !r.mayTopic(security.Alter, name) {
+		if name := req.Topics[i].Topic; !authorizeTopic(r, security.Alter, name) {
 			t := kmsg.NewCreatePartitionsResponseTopic()
 			t.Topic, t.ErrorCode = name, kerr.TopicAuthorizationFailed.Code
 			resp.Topics = append(resp.Topics, t)

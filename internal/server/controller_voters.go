@@ -11,19 +11,20 @@ import (
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/quorum"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// addVoter makes a controller a voter (KIP-853). It must run and answer as who the request says, so that a mistyped id
-// does not cost the quorum its majority. It is answered when the change is committed, also where v1 would do with less.
-func (a *ControllerAPI) addVoter(r *Request) (kmsg.Response, error) {
+// addVoter adds a controller to the quorum (KIP-853). The controller must be reachable and confirm its identity, so
+// that a mistyped id cannot break the majority. The response always waits for the commit.
+func (a *ControllerAPI) addVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AddRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
 	}
 	if !slices.ContainsFunc(req.Listeners, func(l kmsg.AddRaftVoterRequestListener) bool { return l.Name == r.Listener }) {
-		return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: "the voter names no address for the listener " + r.Listener}
+		return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: "the voter has no endpoint for listener " + r.Listener}
 	}
 	voter := quorum.Voter{VoterID: req.VoterID, VoterDirectoryID: req.VoterDirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	for _, l := range req.Listeners {
@@ -42,8 +43,8 @@ func (a *ControllerAPI) addVoter(r *Request) (kmsg.Response, error) {
 	return req.ResponseKind(), a.host.AddVoter(ctx, voter)
 }
 
-// removeVoter takes a voter's vote away, alive or not.
-func (a *ControllerAPI) removeVoter(r *Request) (kmsg.Response, error) {
+// removeVoter removes a controller from the quorum, whether or not it is running.
+func (a *ControllerAPI) removeVoter(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RemoveRaftVoterRequest)
 	if err := a.mayChangeVoters(r, req.ClusterID, req.VoterID, req.VoterDirectoryID); err != nil {
 		return nil, err
@@ -56,16 +57,16 @@ func (a *ControllerAPI) removeVoter(r *Request) (kmsg.Response, error) {
 // voterTimeout bounds the wait for the commit of a removal, whose request has no timeout of its own.
 const voterTimeout = 15 * time.Second
 
-func (a *ControllerAPI) mayChangeVoters(r *Request, clusterID *string, id int32, dir kafka.UUID) error {
+func (a *ControllerAPI) mayChangeVoters(r *network.Request, clusterID *string, id int32, dir kafka.UUID) error {
 	switch {
-	case !r.mayCluster(security.Alter):
+	case !authorizeCluster(r, security.Alter):
 		return kerr.ClusterAuthorizationFailed
 	case clusterID != nil && *clusterID != a.clusterID:
 		return quorum.ErrInconsistentClusterID
 	case !a.host.Status().Active:
 		return quorum.ErrNotLeaderOrFollower
 	case id < 0 || dir == kafka.UUID{}:
-		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter has a node id and a directory id"}
+		return &controller.Error{Err: controller.ErrInvalidRequest, Message: "a voter requires a node id and a directory id"}
 	}
 	return nil
 }

@@ -8,14 +8,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// envelope answers a request that a broker forwards on behalf of a client
-// (KIP-590): it is authorized as from that client, and its answer travels back
-// whole.
-func (a *ControllerAPI) envelope(r *Request) (kmsg.Response, error) {
+// envelope handles a request forwarded by a broker (KIP-590). The inner request is authorized as the original client,
+// and its encoded response is returned in the envelope.
+func (a *ControllerAPI) envelope(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.EnvelopeRequest)
 	data, err := a.openEnvelope(r, req)
 	if err != nil {
@@ -26,7 +26,7 @@ func (a *ControllerAPI) envelope(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
+func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeRequest) ([]byte, error) {
 	principal, ok := decodePrincipal(req.RequestPrincipal)
 	if !ok {
 		return nil, kerr.PrincipalDeserializationFailure
@@ -34,42 +34,27 @@ func (a *ControllerAPI) openEnvelope(r *Request, req *kmsg.EnvelopeRequest) ([]b
 	if n := len(req.ClientHostAddress); n != net.IPv4len && n != net.IPv6len {
 		return nil, kerr.InvalidRequest
 	}
-	var names wire.Names
-	header, body, err := wire.DecodeRequestHeader(req.RequestData, &names)
-	if err != nil {
-		return nil, kerr.UnsupportedVersion
-	}
-	handle, forwardable := forwardableHandlers[header.Key]
-	if !forwardable {
+	inner, err := r.Unwrap(req.RequestData, principal, req.ClientHostAddress, func(key int16) bool {
+		return a.forwardable[key] != nil
+	})
+	if errors.Is(err, network.ErrNotForwardable) {
 		return nil, kerr.InvalidRequest
-	}
-	api, known := wire.Lookup(header.Key)
-	if !known || !api.Supports(header.Version) {
+	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
-	message := kmsg.RequestForKey(header.Key)
-	message.SetVersion(header.Version)
-	if err := message.ReadFrom(body); err != nil {
-		return nil, kerr.UnsupportedVersion
-	}
-	inner := &Request{
-		Key: header.Key, Version: header.Version, CorrelationID: header.CorrelationID, ClientID: header.ClientID,
-		Principal: principal, Listener: r.Listener, Scope: r.Scope, ClientAddr: net.IP(req.ClientHostAddress), ConnID: r.ConnID,
-		Received: r.Received, Size: len(req.RequestData), Msg: message, Forwarded: true, conn: r.conn, budgets: r.budgets,
-	}
-	answer, err := handle(a, inner)
+	response, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
-		return nil, kerr.UnsupportedVersion // which ends the client's connection
+		return nil, kerr.UnsupportedVersion // makes the broker close the client's connection
 	}
 	if err != nil {
 		if wrong := protocolError(err); wrong == kerr.NotController || wrong == kerr.NotLeaderForPartition {
-			return nil, kerr.NotController // said outside, so that the broker looks for the controller and sends the request again
+			return nil, kerr.NotController // as an envelope error, so the broker retries at the new controller
 		}
-		answer = failedResponse(message, err)
+		response = failedResponse(inner.Msg, err)
 	}
-	answer.SetVersion(header.Version)
-	data := wire.AppendResponseHeader(nil, header.Key, header.CorrelationID, answer.IsFlexible())
-	return answer.AppendTo(data), nil
+	response.SetVersion(inner.Version)
+	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
+	return response.AppendTo(data), nil
 }
 
 // decodePrincipal reads DefaultPrincipalData, version 0.

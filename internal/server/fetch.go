@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/log"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
@@ -17,29 +18,27 @@ import (
 )
 
 // fetchCost estimates the memory in bytes of a Fetch in progress, without the partitions that its session adds.
-func fetchCost(r *Request) int64 {
+func fetchCost(r *network.Request) int64 {
 	entries := len(r.Fetch.ForgottenTopics)
 	for i := range r.Fetch.Topics {
 		entries += max(1, len(r.Fetch.Topics[i].Partitions))
 	}
-	return int64(requestCost + r.Size + entries*partitionCost)
+	return int64(network.RequestCost + r.Size + entries*network.PartitionCost)
 }
 
-// handleFetch reads records for one Fetch. They stay in their files until the answer
-// is on the socket.
+// handleFetch serves a Fetch request. The response refers to ranges of segment files, which stay open until it is sent.
 //
-// v5 log start offset. v7 sessions (KIP-227). v9 leader epoch. v10 zstd. v11 rack and
-// preferred replica. v12 flexible, last fetched epoch and diverging epoch. v13 topic ids.
-// v15 replica state. v16 leaders' addresses (KIP-951).
-func (a *brokerAPI) handleFetch(r *Request) Response {
+// Versions: v5 log start offset; v7 sessions (KIP-227); v9 leader epoch; v10 zstd; v11 rack and preferred replica; v12
+// last fetched epoch and diverging epoch; v13 topic ids; v15 replica state; v16 leader endpoints (KIP-951).
+func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	req := r.Fetch
 	sessions := a.sessions
-	if r.fromBroker() {
+	if r.FromBroker() {
 		sessions = a.brokerSessions
 	}
-	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*partitionCost
-	if err := r.hold(cost, true); err != nil {
-		return CloseConnection(err)
+	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*network.PartitionCost
+	if err := r.Hold(cost, true); err != nil {
+		return network.CloseConnection(err)
 	}
 	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
@@ -50,37 +49,34 @@ func (a *brokerAPI) handleFetch(r *Request) Response {
 		release = a.fetch(r, req, resp, session)
 	}
 	// The read results, about half of the cost, stay in memory until the response is sent.
-	if !r.trySending(cost/2 + int64(resp.BufferSize())) {
+	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
-		if size := cost/2 + int64(resp.BufferSize()); size > responseAllowance && size <= cost {
-			// Sent under the request's own memory, so that a preempted poll does not queue behind slow readers.
-			r.sending, r.handling = r.handling, nil
-		} else if err := r.awaitSending(size); err != nil {
+		if err := r.ReuseOrAwaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
 			release()
-			return CloseConnection(err)
+			return network.CloseConnection(err)
 		}
 	}
 	frame, err := resp.Append(r.CorrelationID)
 	if err != nil {
 		release()
-		return CloseConnection(err)
+		return network.CloseConnection(err)
 	}
-	return ReplySegments(frame, release)
+	return network.ReplySegments(frame, release)
 }
 
-// fetch fills the answer. Its records stay in their files until release.
-func (a *brokerAPI) fetch(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
-	targets, refused := a.admitFetch(r, req, session)
+// fetch fills resp. The segment files that it refers to stay valid until release is called.
+func (a *brokerAPI) fetch(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext) (release func()) {
+	targets, rejected := a.admitFetch(r, req, session)
 	query := replica.FetchRequest{
 		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes), MaxWait: time.Duration(req.MaxWaitMillis) * time.Millisecond,
 		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Partitions: targets,
 	}
-	if len(refused) > 0 {
-		query.MaxWait = 0 // an error is news: it does not wait for records of others
+	if len(rejected) > 0 {
+		query.MaxWait = 0 // return errors without waiting for other partitions
 	}
 	result := a.Replicas.Fetch(r.Context(), query)
-	a.fetchResponse(r, req, resp, session, refused, result)
+	a.fetchResponse(r, req, resp, session, rejected, result)
 	return result.Release
 }
 
@@ -96,12 +92,12 @@ func sessionErrorCode(err error) int16 {
 	return kerr.UnknownServerError.Code
 }
 
-// admitFetch resolves topics and asks the authorizer. What it refuses is answered
-// beside what replicas answer, in the order of the request.
-func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
+// admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
+// by target index.
+func (a *brokerAPI) admitFetch(r *network.Request, req *kmsg.FetchRequest, session *fetchContext) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !r.mayCluster(security.ClusterAction)
-	refused := map[int]error{}
+	clusterDenied := req.ReplicaID >= 0 && !authorizeCluster(r, security.ClusterAction)
+	rejected := map[int]error{}
 	admitted := make([]replica.FetchPartition, 0, len(session.targets))
 	for i := range session.targets {
 		t := &session.targets[i]
@@ -109,22 +105,22 @@ func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetc
 		if t.topicID != ([16]byte{}) {
 			topic, ok := image.TopicByID(t.topicID)
 			if ok && t.name != topic.Name {
-				session.named(t, topic.Name)
+				session.setTopicName(t, topic.Name)
 			}
-			name = t.name // of a session whose topic was deleted: the error is that of the partition, or of its successor's id
+			name = t.name // a session keeps the name of a deleted topic
 		}
 		switch {
 		case clusterDenied:
-			refused[i] = kerr.TopicAuthorizationFailed
+			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":
-			refused[i] = kerr.UnknownTopicID
-		case req.ReplicaID < 0 && !r.mayTopic(security.Read, name):
-			refused[i] = kerr.TopicAuthorizationFailed
-		case req.Version < zstdFetch && req.ReplicaID < 0 && a.packsZstd(image, name):
-			refused[i] = kerr.UnsupportedCompressionType
+			rejected[i] = kerr.UnknownTopicID
+		case req.ReplicaID < 0 && !authorizeTopic(r, security.Read, name):
+			rejected[i] = kerr.TopicAuthorizationFailed
+		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
+			rejected[i] = kerr.UnsupportedCompressionType
 		default:
 			if _, ok := image.Partition(name, t.partition); !ok {
-				refused[i] = kerr.UnknownTopicOrPartition
+				rejected[i] = kerr.UnknownTopicOrPartition
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
@@ -133,34 +129,33 @@ func (a *brokerAPI) admitFetch(r *Request, req *kmsg.FetchRequest, session *fetc
 			})
 		}
 	}
-	return admitted, refused
+	return admitted, rejected
 }
 
-// zstdFetch is the first version whose clients are taken to know zstd.
+// zstdFetch is the first Fetch version that supports zstd (KIP-110).
 const zstdFetch = 10
 
-// packsZstd says whether a topic's records are all packed with zstd, which older clients cannot read. What producers
-// packed so by themselves, into other topics, is passed on as it is.
-func (a *brokerAPI) packsZstd(image *metadata.Image, topic string) bool {
+// usesZstd reports whether the topic has compression.type=zstd. Batches that producers compressed with zstd in other
+// topics are not detected.
+func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
 	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
 	return layers(image, a.Config, a.ID).Topic(stored).String("compression.type") == "zstd"
 }
 
-// fetchResponse lays out the answer, partitions of one topic that follow each other
-// together.
-func (a *brokerAPI) fetchResponse(r *Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, refused map[int]error, result *replica.FetchResult) {
+// fetchResponse builds the response, grouping consecutive partitions of the same topic.
+func (a *brokerAPI) fetchResponse(r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error, result *replica.FetchResult) {
 	resp.SessionID = session.sessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
 	for i := range session.targets {
 		t := &session.targets[i]
 		p := emptyFetchPartition(t.partition)
-		if err := refused[i]; err != nil {
+		if err := rejected[i]; err != nil {
 			p.ErrorCode = errorCode(err)
 		} else {
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
 			if p.ErrorCode == kerr.OffsetOutOfRange.Code && req.ReplicaID < 0 {
-				a.tellOutOfRange(r, result.Partitions[next].Err)
+				a.recordOutOfRange(r, result.Partitions[next].Err)
 			}
 			next++
 		}
@@ -222,8 +217,7 @@ func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedT
 	return aborted
 }
 
-// currentLeader is the leader that an error knows of: those of a wrong or fenced
-// leader carry it.
+// currentLeader returns the leader hint in a not-leader or fenced-epoch error.
 func currentLeader(err error) (core.LeaderAndEpoch, bool) {
 	var elsewhere *core.NotLeaderOrFollowerError
 	var fenced *core.FencedLeaderEpochError

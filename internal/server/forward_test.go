@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/broker"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/wire"
 )
 
@@ -17,7 +20,7 @@ import (
 // controller does not know the version.
 func TestM026_requests_that_no_controller_took(t *testing.T) {
 	t.Parallel()
-	keys := append([]int16{int16(kmsg.AlterConfigs), int16(kmsg.IncrementalAlterConfigs)}, forwardedKeys...)
+	keys := slices.Sorted(maps.Keys(forwardableHandlers()))
 	for _, key := range keys {
 		api, ok := wire.Lookup(key)
 		if !ok {
@@ -25,7 +28,7 @@ func TestM026_requests_that_no_controller_took(t *testing.T) {
 		}
 		for version := api.Min; version <= api.Max; version++ {
 			name := fmt.Sprintf("%s v%d", kmsg.NameForKey(key), version)
-			r := &Request{Key: key, Version: version, Msg: oneItem(key)}
+			r := &network.Request{Key: key, Version: version, Msg: oneItem(key)}
 			r.Msg.SetVersion(version)
 			for _, row := range []struct {
 				err  error
@@ -36,20 +39,20 @@ func TestM026_requests_that_no_controller_took(t *testing.T) {
 				{errors.New("forwarding to the controller: odd"), -1},
 			} {
 				resp := notForwarded(r, row.err)
-				if resp.msg == nil {
+				if resp.Message() == nil {
 					t.Fatalf("%s: no answer", name)
 				}
-				resp.msg.SetVersion(version)
+				resp.Message().SetVersion(version)
 				read := r.Msg.ResponseKind()
 				read.SetVersion(version)
-				if err := read.ReadFrom(resp.msg.AppendTo(nil)); err != nil {
+				if err := read.ReadFrom(resp.Message().AppendTo(nil)); err != nil {
 					t.Fatalf("%s: %v", name, err)
 				}
 				if got := firstCode(read); got != row.want {
 					t.Errorf("%s after %v: %d, want %d", name, row.err, got, row.want)
 				}
 			}
-			if notForwarded(r, broker.ErrVersionUnknownToController).closing == nil {
+			if notForwarded(r, broker.ErrVersionUnknownToController).CloseReason() == nil {
 				t.Errorf("%s: a version that the controller does not know leaves the connection open", name)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -19,11 +20,9 @@ const (
 	transactionCoordinator int8 = 1
 )
 
-// findCoordinator names the broker that leads a key's partition of the internal
-// topic, and has the topic created when it is missing.
-//
-// v1 key types, error message. v4 several keys (KIP-699).
-func (a *brokerAPI) findCoordinator(r *Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
+// findCoordinator returns the leader of the key's internal topic partition, and triggers creation of a missing topic.
+// v1 adds key types; v4 adds multiple keys (KIP-699).
+func (a *brokerAPI) findCoordinator(r *network.Request, req *kmsg.FindCoordinatorRequest) *kmsg.FindCoordinatorResponse {
 	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	if req.Version >= 4 {
 		for _, key := range req.CoordinatorKeys {
@@ -43,7 +42,7 @@ func (a *brokerAPI) findCoordinator(r *Request, req *kmsg.FindCoordinatorRequest
 	return resp
 }
 
-func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
+func (a *brokerAPI) coordinatorOf(r *network.Request, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
 	out := kmsg.NewFindCoordinatorResponseCoordinator()
 	out.Key, out.NodeID, out.Port, out.ErrorMessage = key, -1, -1, new(string) // Kafka leaves the message empty here
 	fail := func(err *kerr.Error) kmsg.FindCoordinatorResponseCoordinator {
@@ -53,7 +52,7 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 	topic, partitionFor := kafka.GroupTopic, a.Groups.PartitionFor
 	switch kind {
 	case groupCoordinator:
-		if !r.mayGroup(security.Describe, key) {
+		if !authorizeGroup(r, security.Describe, key) {
 			return fail(kerr.GroupAuthorizationFailed)
 		}
 	case transactionCoordinator:
@@ -86,18 +85,18 @@ func (a *brokerAPI) coordinatorOf(r *Request, kind int8, key string) kmsg.FindCo
 	return out
 }
 
-// joinGroup parks a member until its join phase ends.
+// joinGroup blocks until the join phase of the rebalance completes.
 //
-// v2 throttle time. v4 MEMBER_ID_REQUIRED (KIP-394). v5 static members (KIP-345). v7
-// protocol type, null protocol. v8 reason. v9 the leader may skip the assignment.
-func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
+// Versions: v4 MEMBER_ID_REQUIRED (KIP-394); v5 static members (KIP-345); v7 protocol type and nullable protocol; v8
+// reason; v9 skip assignment.
+func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
 	resp := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	resp.Generation = -1
 	var reply *group.JoinReply
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
-	if r.mayGroup(security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.releaseRequest)
+	if authorizeGroup(r, security.Read, req.Group) {
+		reply, err = a.Groups.JoinGroup(r.Context(), group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr)}, req, r.ReleaseRequest)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}
@@ -118,21 +117,20 @@ func (a *brokerAPI) joinGroup(r *Request, req *kmsg.JoinGroupRequest) *kmsg.Join
 	return resp
 }
 
-// syncGroup gives a member its assignment, once the leader has sent it. v5 checks
-// the protocol.
-func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.SyncGroupResponse {
+// syncGroup returns a member's assignment once the group leader has sent it. v5 also validates the protocol.
+func (a *brokerAPI) syncGroup(r *network.Request, req *kmsg.SyncGroupRequest) *kmsg.SyncGroupResponse {
 	resp := req.ResponseKind().(*kmsg.SyncGroupResponse)
 	resp.MemberAssignment = []byte{}
 	var reply *group.SyncReply
 	err := group.ValidateSync(req)
-	if err == nil && !r.mayGroup(security.Read, req.Group) {
+	if err == nil && !authorizeGroup(r, security.Read, req.Group) {
 		err = kerr.GroupAuthorizationFailed
 	}
 	if err == nil && req.Group == "" {
 		err = group.ErrInvalidGroupID
 	}
 	if err == nil {
-		reply, err = a.Groups.SyncGroup(r.Context(), req, r.releaseRequest)
+		reply, err = a.Groups.SyncGroup(r.Context(), req, r.ReleaseRequest)
 	}
 	if err != nil {
 		resp.ErrorCode = errorCode(err)
@@ -142,12 +140,12 @@ func (a *brokerAPI) syncGroup(r *Request, req *kmsg.SyncGroupRequest) *kmsg.Sync
 	return resp
 }
 
-// heartbeat keeps a member's session. While the coordinator loads, members are told
-// that all is well, as Kafka does: they would otherwise rejoin for nothing.
-func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
+// heartbeat renews a member's session. While the coordinator is loading it returns no error, as Kafka does, to avoid
+// needless rejoins.
+func (a *brokerAPI) heartbeat(r *network.Request, req *kmsg.HeartbeatRequest) *kmsg.HeartbeatResponse {
 	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	switch {
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 	case req.Group == "":
 		resp.ErrorCode = kerr.InvalidGroupID.Code
@@ -164,11 +162,11 @@ func (a *brokerAPI) heartbeat(r *Request, req *kmsg.HeartbeatRequest) *kmsg.Hear
 	return resp
 }
 
-// leaveGroup removes members. v3 several of them, by instance id too (KIP-345).
-func (a *brokerAPI) leaveGroup(r *Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
+// leaveGroup removes members. v3 adds batches and removal by instance id (KIP-345).
+func (a *brokerAPI) leaveGroup(r *network.Request, req *kmsg.LeaveGroupRequest) *kmsg.LeaveGroupResponse {
 	resp := req.ResponseKind().(*kmsg.LeaveGroupResponse)
 	switch {
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		return resp
 	case req.Group == "":
@@ -189,15 +187,14 @@ func (a *brokerAPI) leaveGroup(r *Request, req *kmsg.LeaveGroupRequest) *kmsg.Le
 	return resp
 }
 
-// describeGroups shows classic groups. v3 operations. v4 instance ids. v6 says when a
-// group does not exist.
-func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) *kmsg.DescribeGroupsResponse {
+// describeGroups describes classic groups. v3 adds authorized operations, v4 instance ids and v6 GROUP_ID_NOT_FOUND.
+func (a *brokerAPI) describeGroups(r *network.Request, req *kmsg.DescribeGroupsRequest) *kmsg.DescribeGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
 	for _, id := range req.Groups {
 		out := kmsg.NewDescribeGroupsResponseGroup()
 		out.Group, out.AuthorizedOperations = id, operationsUnknown
 		out.Members = []kmsg.DescribeGroupsResponseGroupMember{}
-		if !r.mayGroup(security.Describe, id) {
+		if !authorizeGroup(r, security.Describe, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
 			resp.Groups = append(resp.Groups, out)
 			continue
@@ -223,9 +220,9 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 			out.Members = append(out.Members, member)
 		}
 		if req.Version >= 3 && req.IncludeAuthorizedOperations && out.ErrorCode == 0 {
-			out.AuthorizedOperations = r.operations(security.Resource{Type: security.Group, Name: id}, groupOperations)
+			out.AuthorizedOperations = authorizedOperations(r, security.Resource{Type: security.Group, Name: id}, groupOperations)
 		}
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.Groups = append(resp.Groups, out)
@@ -233,9 +230,9 @@ func (a *brokerAPI) describeGroups(r *Request, req *kmsg.DescribeGroupsRequest) 
 	return resp
 }
 
-// listGroups lists the groups that this broker coordinates. Whoever may describe the
-// cluster sees all, others those they may describe.
-func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
+// listGroups lists the groups that this broker coordinates. Without DESCRIBE on the cluster, it lists only the groups
+// that the client may describe.
+func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) *kmsg.ListGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 	resp.Groups = []kmsg.ListGroupsResponseGroup{}
 	listed, err := a.Groups.ListGroups(r.Context(), req.StatesFilter, req.TypesFilter)
@@ -243,9 +240,9 @@ func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.Li
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
-	all := r.mayCluster(security.Describe)
+	all := authorizeCluster(r, security.Describe)
 	for _, g := range listed {
-		if !all && !r.mayGroup(security.Describe, g.Group) {
+		if !all && !authorizeGroup(r, security.Describe, g.Group) {
 			continue
 		}
 		out := kmsg.NewListGroupsResponseGroup()
@@ -255,8 +252,8 @@ func (a *brokerAPI) listGroups(r *Request, req *kmsg.ListGroupsRequest) *kmsg.Li
 	return resp
 }
 
-// deleteGroups deletes groups without members, with their offsets.
-func (a *brokerAPI) deleteGroups(r *Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
+// deleteGroups deletes empty groups and their offsets.
+func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DeleteGroupsResponse)
 	seen := map[string]bool{}
 	for _, id := range req.Groups {
@@ -266,7 +263,7 @@ func (a *brokerAPI) deleteGroups(r *Request, req *kmsg.DeleteGroupsRequest) *kms
 		seen[id] = true
 		out := kmsg.NewDeleteGroupsResponseGroup()
 		out.Group = id
-		if !r.mayGroup(security.Delete, id) {
+		if !authorizeGroup(r, security.Delete, id) {
 			out.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		} else if reply, err := a.Groups.DeleteGroup(r.Context(), id); err != nil {
 			out.ErrorCode = errorCode(err)
@@ -278,8 +275,7 @@ func (a *brokerAPI) deleteGroups(r *Request, req *kmsg.DeleteGroupsRequest) *kms
 	return resp
 }
 
-// topicByIDOrName finds a topic that a request of a group names: by id from version 10
-// of the offset APIs on.
+// topicByIDOrName looks up a topic by id if byID is set, and by name otherwise.
 func topicByIDOrName(image *metadata.Image, byID bool, id [16]byte, name string) (*metadata.Topic, bool) {
 	if byID {
 		return image.TopicByID(id)

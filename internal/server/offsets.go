@@ -6,21 +6,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/replica/core"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// listOffsets looks up offsets by time, and special ones.
+// listOffsets looks up offsets by timestamp, including special timestamps such as earliest and latest.
 //
-// v2 isolation level. v4 leader epochs. v5 may answer OFFSET_NOT_AVAILABLE, which is
-// LEADER_NOT_AVAILABLE before. v6 flexible. v7, v8, v9, v11 add special timestamps.
-func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
+// Versions: v2 isolation level; v4 leader epochs; v5 OFFSET_NOT_AVAILABLE instead of LEADER_NOT_AVAILABLE; v7, v8, v9
+// and v11 add special timestamps.
+func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = r.mayTopic(security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {
@@ -58,15 +59,15 @@ func (a *brokerAPI) listOffsets(r *Request, req *kmsg.ListOffsetsRequest) *kmsg.
 	return resp
 }
 
-// offsetForLeaderEpoch says where an epoch ends in the leader's log (KIP-101,
-// KIP-320). Whoever may act for the cluster, or describe the topic, may ask.
-func (a *brokerAPI) offsetForLeaderEpoch(r *Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
-	clusterAllowed := r.mayCluster(security.ClusterAction)
+// offsetForLeaderEpoch returns the end offset of a leader epoch (KIP-101, KIP-320). It requires CLUSTER_ACTION, or
+// DESCRIBE on the topic.
+func (a *brokerAPI) offsetForLeaderEpoch(r *network.Request, req *kmsg.OffsetForLeaderEpochRequest) *kmsg.OffsetForLeaderEpochResponse {
+	clusterAllowed := authorizeCluster(r, security.ClusterAction)
 	allowed := make([]bool, len(req.Topics))
 	var queries []replica.EpochQuery
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		if allowed[i] = clusterAllowed || r.mayTopic(security.Describe, topic.Topic); !allowed[i] {
+		if allowed[i] = clusterAllowed || authorizeTopic(r, security.Describe, topic.Topic); !allowed[i] {
 			continue
 		}
 		for k := range topic.Partitions {
@@ -100,12 +101,12 @@ func (a *brokerAPI) offsetForLeaderEpoch(r *Request, req *kmsg.OffsetForLeaderEp
 	return resp
 }
 
-// deleteRecords raises log starts; -1 stands for the high watermark.
-func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *kmsg.DeleteRecordsResponse {
+// deleteRecords advances log start offsets. Offset -1 means the high watermark.
+func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsRequest) *kmsg.DeleteRecordsResponse {
 	image := a.image()
-	refused := func(topic string, partition int32) error {
+	rejected := func(topic string, partition int32) error {
 		switch _, known := image.Partition(topic, partition); {
-		case !r.mayTopic(security.Delete, topic):
+		case !authorizeTopic(r, security.Delete, topic):
 			return kerr.TopicAuthorizationFailed
 		case !known:
 			return kerr.UnknownTopicOrPartition
@@ -115,14 +116,14 @@ func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *k
 		return nil
 	}
 	var wanted []replica.DeleteRecordsPartition
-	var refusals []error // of every partition, nil for those that are wanted
+	var rejections []error // one per partition; nil if accepted
 	for i := range req.Topics {
 		for _, p := range req.Topics[i].Partitions {
-			err := refused(req.Topics[i].Topic, p.Partition)
+			err := rejected(req.Topics[i].Topic, p.Partition)
 			if err == nil {
 				wanted = append(wanted, replica.DeleteRecordsPartition{Topic: req.Topics[i].Topic, Partition: p.Partition, Offset: p.Offset})
 			}
-			refusals = append(refusals, err)
+			rejections = append(rejections, err)
 		}
 	}
 	deleted := a.Replicas.DeleteRecords(r.Context(), time.Duration(req.TimeoutMillis)*time.Millisecond, wanted)
@@ -130,20 +131,20 @@ func (a *brokerAPI) deleteRecords(r *Request, req *kmsg.DeleteRecordsRequest) *k
 	for i := range req.Topics {
 		out := kmsg.NewDeleteRecordsResponseTopic()
 		out.Topic = req.Topics[i].Topic
-		for _, asked := range req.Topics[i].Partitions {
+		for _, requested := range req.Topics[i].Partitions {
 			p := kmsg.NewDeleteRecordsResponseTopicPartition()
-			p.Partition, p.LowWatermark = asked.Partition, -1
-			if err := refusals[0]; err != nil {
+			p.Partition, p.LowWatermark = requested.Partition, -1
+			if err := rejections[0]; err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.LowWatermark, p.ErrorCode = deleted[0].LowWatermark, errorCode(deleted[0].Err)
 				deleted = deleted[1:]
 			}
-			refusals = refusals[1:]
+			rejections = rejections[1:]
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
-	r.tellChanges(image, resp)
+	recordChanges(r, image, resp)
 	return resp
 }

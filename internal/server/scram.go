@@ -6,23 +6,23 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// describeScram lists users' SCRAM credentials (KIP-554) as this broker's image has them: mechanisms and iterations,
-// never salts or keys.
-func (a *brokerAPI) describeScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
+// describeScram lists the mechanisms and iterations of SCRAM credentials, never salts or keys (KIP-554).
+func (a *brokerAPI) describeScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	return describedScram(r, req, a.image())
 }
 
-// describeScram is the same by a controller, of the committed state.
-func (a *ControllerAPI) describeScram(r *Request) (kmsg.Response, error) {
+// describeScram serves DescribeUserScramCredentials from the controller's committed metadata.
+func (a *ControllerAPI) describeScram(r *network.Request) (kmsg.Response, error) {
 	return describedScram(r, r.Msg.(*kmsg.DescribeUserSCRAMCredentialsRequest), a.host.Committed()), nil
 }
 
-func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
+func describedScram(r *network.Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, image *metadata.Image) *kmsg.DescribeUserSCRAMCredentialsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
-	if !r.mayCluster(security.Describe) {
+	if !authorizeCluster(r, security.Describe) {
 		resp.ErrorCode, resp.ErrorMessage = kerr.ClusterAuthorizationFailed.Code, &kerr.ClusterAuthorizationFailed.Description
 		return resp
 	}
@@ -43,10 +43,10 @@ func describedScram(r *Request, req *kmsg.DescribeUserSCRAMCredentialsRequest, i
 	return resp
 }
 
-// alterScram sets and deletes credentials. Each user is answered once.
-func (a *ControllerAPI) alterScram(r *Request) (kmsg.Response, error) {
+// alterScram sets and deletes SCRAM credentials. The response has one result per user.
+func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterUserSCRAMCredentialsRequest)
-	if !r.mayCluster(security.Alter) {
+	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
 	reply, err := do[controller.AlterScramReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {

@@ -8,17 +8,17 @@ import (
 
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Delegation tokens (KIP-48, KIP-900) are records of the metadata log. They are asked for over listeners that say for certain
-// who asks, and nowhere else: over a plain one anybody could.
+// Delegation tokens (KIP-48, KIP-900) are stored in the metadata log. Their APIs require an authenticated listener.
 
-// allowsTokens says whether tokens may be asked for over the connection of a request.
-func (r *Request) allowsTokens() bool { return r.conn.ln.protected }
+// allowsTokens reports whether the request's connection may use the delegation token APIs.
+func allowsTokens(r *network.Request) bool { return r.Protected() }
 
-// tokenOwner is who a token is asked for: the client itself if nobody is named.
-func tokenOwner(r *Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
+// tokenOwner returns the requested token owner, which defaults to the client.
+func tokenOwner(r *network.Request, req *kmsg.CreateDelegationTokenRequest) security.Principal {
 	if req.OwnerPrincipalName == nil || *req.OwnerPrincipalName == "" {
 		return r.Principal
 	}
@@ -29,21 +29,21 @@ func tokenOwner(r *Request, req *kmsg.CreateDelegationTokenRequest) security.Pri
 	return owner
 }
 
-func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) createToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateDelegationTokenRequest)
 	resp := req.ResponseKind().(*kmsg.CreateDelegationTokenResponse)
 	owner := tokenOwner(r, req)
 	resp.PrincipalType, resp.PrincipalName = owner.Type, owner.Name
 	resp.TokenRequesterPrincipalType, resp.TokenRequesterPrincipalName = r.Principal.Type, r.Principal.Name
-	refuse := func(err error) (kmsg.Response, error) {
+	reject := func(err error) (kmsg.Response, error) {
 		resp.ErrorCode, resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp, resp.HMAC = errorCode(err), -1, -1, -1, []byte{}
 		return resp, nil
 	}
 	switch {
-	case !r.allowsTokens():
-		return refuse(kerr.DelegationTokenRequestNotAllowed)
+	case !allowsTokens(r):
+		return reject(kerr.DelegationTokenRequestNotAllowed)
 	case owner != r.Principal && !r.Authorize(security.CreateTokens, security.Resource{Type: security.User, Name: owner.String()}):
-		return refuse(kerr.DelegationTokenAuthorizationFailed)
+		return reject(kerr.DelegationTokenAuthorizationFailed)
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.CreateDelegationToken(at, req, owner.String(), r.Principal.String())
@@ -52,16 +52,16 @@ func (a *ControllerAPI) createToken(r *Request) (kmsg.Response, error) {
 		if protocolError(err) == kerr.NotController {
 			return nil, err
 		}
-		return refuse(err)
+		return reject(err)
 	}
 	resp.IssueTimestamp, resp.ExpiryTimestamp, resp.MaxTimestamp = reply.Token.IssueTimestamp, reply.Token.ExpirationTimestamp, reply.Token.MaxTimestamp
 	resp.TokenID, resp.HMAC = reply.Token.TokenID, reply.HMAC
 	return resp, nil
 }
 
-func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) renewToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.RenewDelegationTokenRequest)
-	if !r.allowsTokens() {
+	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -75,9 +75,9 @@ func (a *ControllerAPI) renewToken(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *ControllerAPI) expireToken(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) expireToken(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.ExpireDelegationTokenRequest)
-	if !r.allowsTokens() {
+	if !allowsTokens(r) {
 		return nil, kerr.DelegationTokenRequestNotAllowed
 	}
 	reply, err := do[controller.TokenReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -91,20 +91,20 @@ func (a *ControllerAPI) expireToken(r *Request) (kmsg.Response, error) {
 	return resp, nil
 }
 
-func (a *brokerAPI) describeTokens(r *Request, req *kmsg.DescribeDelegationTokenRequest) *kmsg.DescribeDelegationTokenResponse {
+func (a *brokerAPI) describeTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest) *kmsg.DescribeDelegationTokenResponse {
 	return describedTokens(r, req, a.image(), a.Config.String("delegation.token.secret.key"))
 }
 
-func (a *ControllerAPI) describeTokens(r *Request) (kmsg.Response, error) {
+func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error) {
 	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(), a.node.Config.String("delegation.token.secret.key")), nil
 }
 
-// describedTokens lists the tokens of the named owners, or of all: those that the client owns or may renew, and those that
-// it is allowed to describe, by the token or by its owner.
-func describedTokens(r *Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
+// describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its
+// renewers, and clients with DESCRIBE on the token or DESCRIBE_TOKENS on its owner.
+func describedTokens(r *network.Request, req *kmsg.DescribeDelegationTokenRequest, image *metadata.Image, secret string) *kmsg.DescribeDelegationTokenResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeDelegationTokenResponse)
 	switch {
-	case !r.allowsTokens():
+	case !allowsTokens(r):
 		resp.ErrorCode = kerr.DelegationTokenRequestNotAllowed.Code
 		return resp
 	case secret == "":

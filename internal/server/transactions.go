@@ -17,29 +17,30 @@ import (
 	"github.com/stelelog/stele/internal/group"
 	"github.com/stelelog/stele/internal/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/network"
 	"github.com/stelelog/stele/internal/replica"
 	"github.com/stelelog/stele/internal/saturate"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// The first versions whose clients have an epoch for each transaction (KIP-890).
+// First API versions of the KIP-890 transaction protocol.
 const (
-	addPartitionsByBrokers = 4 // AddPartitionsToTxn, of brokers on behalf of such clients
+	addPartitionsByBrokers = 4 // AddPartitionsToTxn sent by brokers
 	endTxnV2               = 5
 )
 
-// mayTransact asks whether the request's principal may do op on a transactional id.
-func (r *Request) mayTransact(op security.Operation, id string) bool {
+// authorizeTransactionalID reports whether the request's principal may perform op on a transactional id.
+func authorizeTransactionalID(r *network.Request, op security.Operation, id string) bool {
 	return r.Authorize(op, security.Resource{Type: security.TransactionalID, Name: id})
 }
 
-// client identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
-func (r *Request) client() txn.Client {
+// txnClient identifies the sender as the owner of a transaction. The id is truncated because it is kept for days.
+func txnClient(r *network.Request) txn.Client {
 	return txn.Client{ID: fmt.Sprintf("%.255s", r.ClientID), Host: hostText(r.ClientAddr)}
 }
 
-// fencedBefore is the code of err, in which clients below version known do not know PRODUCER_FENCED.
+// fencedBefore returns err's code, with INVALID_PRODUCER_EPOCH instead of PRODUCER_FENCED for versions below known.
 func fencedBefore(known, version int16, err error) int16 {
 	code := errorCode(err)
 	if code == kerr.ProducerFenced.Code && version < known {
@@ -48,8 +49,7 @@ func fencedBefore(known, version int16, err error) int16 {
 	return code
 }
 
-// transactionErrorBefore is what Produce answers to clients that do not know of what a
-// coordinator said.
+// transactionErrorBefore maps transaction errors to codes that older Produce versions support.
 func transactionErrorBefore(version int16, code int16) int16 {
 	switch {
 	case code == kerr.TransactionAbortable.Code && version < 11:
@@ -60,52 +60,50 @@ func transactionErrorBefore(version int16, code int16) int16 {
 	return code
 }
 
-// initTransactional gives a transactional producer its id and epoch, and fences the one before.
-//
-// v3 a producer that knows its id asks for a new epoch (KIP-360). v4 PRODUCER_FENCED.
-func (a *brokerAPI) initTransactional(r *Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
+// initTransactional assigns a transactional producer's id and epoch, and fences its previous instance. v3 adds epoch
+// bumps (KIP-360); v4 adds PRODUCER_FENCED.
+func (a *brokerAPI) initTransactional(r *network.Request, req *kmsg.InitProducerIDRequest) *kmsg.InitProducerIDResponse {
 	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
-	if !r.mayTransact(security.Write, *req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, *req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
-		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Client: r.client(),
+		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
 	}
 	if err != nil {
-		resp.ErrorCode = fencedBefore(4, req.Version, unanswered(err))
+		resp.ErrorCode = fencedBefore(4, req.Version, coordinatorError(err))
 		return resp
 	}
 	resp.ProducerID, resp.ProducerEpoch = reply.ProducerID, reply.ProducerEpoch
 	return resp
 }
 
-// unanswered is err, or if that is the end of a wait, that the coordinator is not available.
-func unanswered(err error) error {
+// coordinatorError maps a timeout or cancellation to COORDINATOR_NOT_AVAILABLE and returns other errors unchanged.
+func coordinatorError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return kerr.CoordinatorNotAvailable
 	}
 	return err
 }
 
-// addPartitionsToTxn makes partitions part of transactions.
-//
-// v2 PRODUCER_FENCED. v3 flexible. v4 several transactions, verification alone, for brokers (KIP-890).
-func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
+// addPartitionsToTxn adds partitions to transactions. v2 adds PRODUCER_FENCED. v4 is for brokers only, and adds
+// batching and verify-only mode (KIP-890).
+func (a *brokerAPI) addPartitionsToTxn(r *network.Request, req *kmsg.AddPartitionsToTxnRequest) *kmsg.AddPartitionsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsByBrokers {
-		if !r.mayCluster(security.ClusterAction) {
+		if !authorizeCluster(r, security.ClusterAction) {
 			resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 			return resp
 		}
 		resp.Transactions = make([]kmsg.AddPartitionsToTxnResponseTransaction, len(req.Transactions))
-		var answered sync.WaitGroup
+		var completed sync.WaitGroup
 		for i := range req.Transactions {
 			t := &req.Transactions[i]
 			topics := make([]kmsg.AddPartitionsToTxnRequestTopic, len(t.Topics))
@@ -113,7 +111,7 @@ func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnR
 				topics[k].Topic, topics[k].Partitions = t.Topics[k].Topic, t.Topics[k].Partitions
 			}
 			add := txn.AddRequest{ID: t.TransactionalID, ProducerID: t.ProducerID, ProducerEpoch: t.ProducerEpoch, Version: txn.Version2, VerifyOnly: t.VerifyOnly}
-			answered.Go(func() {
+			completed.Go(func() {
 				out := kmsg.NewAddPartitionsToTxnResponseTransaction()
 				out.TransactionalID = add.ID
 				for _, topic := range a.addToTransaction(r, req.Version, add, topics) {
@@ -129,16 +127,16 @@ func (a *brokerAPI) addPartitionsToTxn(r *Request, req *kmsg.AddPartitionsToTxnR
 				resp.Transactions[i] = out
 			})
 		}
-		answered.Wait()
+		completed.Wait()
 		return resp
 	}
-	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: r.client()}
+	add := txn.AddRequest{ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0, Client: txnClient(r)}
 	resp.Topics = a.addToTransaction(r, req.Version, add, req.Topics)
 	return resp
 }
 
-// addToTransaction answers for one transaction. Nothing is added when anything is wrong with any of the partitions.
-func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
+// addToTransaction handles one transaction. If any partition is invalid, none is added.
+func (a *brokerAPI) addToTransaction(r *network.Request, version int16, add txn.AddRequest, topics []kmsg.AddPartitionsToTxnRequestTopic) []kmsg.AddPartitionsToTxnResponseTopic {
 	client := version < addPartitionsByBrokers
 	out := make([]kmsg.AddPartitionsToTxnResponseTopic, len(topics))
 	each := func(code func(topic string, partition int32) int16) {
@@ -154,7 +152,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 		}
 	}
 	all := func(code int16) { each(func(string, int32) int16 { return code }) }
-	if client && !r.mayTransact(security.Write, add.ID) {
+	if client && !authorizeTransactionalID(r, security.Write, add.ID) {
 		all(kerr.TransactionalIDAuthorizationFailed.Code)
 		return out
 	}
@@ -176,7 +174,7 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 		err = reply.Err
 	}
 	if err != nil {
-		all(fencedBefore(2, version, unanswered(err)))
+		all(fencedBefore(2, version, coordinatorError(err)))
 		return out
 	}
 	n := 0
@@ -190,8 +188,8 @@ func (a *brokerAPI) addToTransaction(r *Request, version int16, add txn.AddReque
 	return out
 }
 
-func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
-	if client && (internalTopics[topic] || !r.mayTopic(security.Write, topic)) {
+func (a *brokerAPI) mayAdd(r *network.Request, image *metadata.Image, client bool, topic string, partition int32) *kerr.Error {
+	if client && (internalTopics[topic] || !authorizeTopic(r, security.Write, topic)) {
 		return kerr.TopicAuthorizationFailed
 	}
 	if _, ok := image.Partition(topic, partition); !ok {
@@ -200,16 +198,14 @@ func (a *brokerAPI) mayAdd(r *Request, image *metadata.Image, client bool, topic
 	return nil
 }
 
-// addOffsetsToTxn makes the offsets of a group part of a transaction.
-//
-// v2 PRODUCER_FENCED. v3 flexible.
-func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
+// addOffsetsToTxn adds a group's __consumer_offsets partition to a transaction. v2 adds PRODUCER_FENCED.
+func (a *brokerAPI) addOffsetsToTxn(r *network.Request, req *kmsg.AddOffsetsToTxnRequest) *kmsg.AddOffsetsToTxnResponse {
 	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
-	if !r.mayTransact(security.Write, req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
-	if !r.mayGroup(security.Read, req.Group) {
+	if !authorizeGroup(r, security.Read, req.Group) {
 		resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
 		return resp
 	}
@@ -221,22 +217,20 @@ func (a *brokerAPI) addOffsetsToTxn(r *Request, req *kmsg.AddOffsetsToTxnRequest
 	}
 	reply, err := a.Txns.AddPartitions(r.Context(), txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
-		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: r.client(),
+		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
 	}
-	resp.ErrorCode = fencedBefore(2, req.Version, unanswered(err))
+	resp.ErrorCode = fencedBefore(2, req.Version, coordinatorError(err))
 	return resp
 }
 
-// endTxn commits or aborts a transaction.
-//
-// v2 PRODUCER_FENCED. v3 flexible. v5 a new epoch for the next transaction (KIP-890).
-func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
+// endTxn commits or aborts a transaction. v2 adds PRODUCER_FENCED; v5 returns a new producer epoch (KIP-890).
+func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResponse {
 	resp := req.ResponseKind().(*kmsg.EndTxnResponse)
 	resp.ProducerID, resp.ProducerEpoch = -1, -1
-	if !r.mayTransact(security.Write, req.TransactionalID) {
+	if !authorizeTransactionalID(r, security.Write, req.TransactionalID) {
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
@@ -247,13 +241,13 @@ func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResp
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
-		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit, Version: version, Client: r.client(),
+		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit, Version: version, Client: txnClient(r),
 	})
 	if err == nil {
 		err = reply.Err
 	}
 	if err != nil {
-		resp.ErrorCode = fencedBefore(2, req.Version, unanswered(err))
+		resp.ErrorCode = fencedBefore(2, req.Version, coordinatorError(err))
 		return resp
 	}
 	if req.Version >= endTxnV2 {
@@ -265,25 +259,25 @@ func (a *brokerAPI) endTxn(r *Request, req *kmsg.EndTxnRequest) *kmsg.EndTxnResp
 // txnOffsetsByID is the first version of TxnOffsetCommit that names topics by id.
 const txnOffsetsByID = 6
 
-// txnOffsetCommit stores offsets that become visible with the transaction.
+// txnOffsetCommit stores offsets that become visible when the transaction commits.
 //
-// v2 leader epoch. v3 members of groups, flexible. v4 TRANSACTION_ABORTABLE. v5 the broker adds the
-// offsets to the transaction (KIP-890). v6 topic ids.
-func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
+// Versions: v2 leader epoch; v3 group membership; v4 TRANSACTION_ABORTABLE; v5 implicit AddOffsetsToTxn (KIP-890); v6
+// topic ids.
+func (a *brokerAPI) txnOffsetCommit(r *network.Request, req *kmsg.TxnOffsetCommitRequest) *kmsg.TxnOffsetCommitResponse {
 	image := a.image()
 	var whole error
 	switch {
-	case !r.mayTransact(security.Write, req.TransactionalID):
+	case !authorizeTransactionalID(r, security.Write, req.TransactionalID):
 		whole = kerr.TransactionalIDAuthorizationFailed
-	case !r.mayGroup(security.Read, req.Group):
+	case !authorizeGroup(r, security.Read, req.Group):
 		whole = kerr.GroupAuthorizationFailed
 	}
-	refused := make([][]error, len(req.Topics))
+	rejected := make([][]error, len(req.Topics))
 	admitted := *req
 	admitted.Topics = nil
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		refused[i] = make([]error, len(topic.Partitions))
+		rejected[i] = make([]error, len(topic.Partitions))
 		known, found := topicByIDOrName(image, req.Version >= txnOffsetsByID, topic.TopicID, topic.Topic)
 		kept := kmsg.NewTxnOffsetCommitRequestTopic()
 		if found {
@@ -294,7 +288,7 @@ func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest
 			if err == nil {
 				err = a.admitOffset(r, req.Version >= txnOffsetsByID, topic.Topic, known, found, topic.Partitions[k].Partition)
 			}
-			if refused[i][k] = err; err == nil {
+			if rejected[i][k] = err; err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
 			}
 		}
@@ -313,7 +307,7 @@ func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest
 		for k := range req.Topics[i].Partitions {
 			p := kmsg.NewTxnOffsetCommitResponseTopicPartition()
 			p.Partition = req.Topics[i].Partitions[k].Partition
-			if err := refused[i][k]; err != nil {
+			if err := rejected[i][k]; err != nil {
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.ErrorCode = txnOffsetCode(req.Version, results[0])
@@ -326,8 +320,8 @@ func (a *brokerAPI) txnOffsetCommit(r *Request, req *kmsg.TxnOffsetCommitRequest
 	return resp
 }
 
-// commitInTransaction commits what passed the checks; the results are flat, in order.
-func (a *brokerAPI) commitInTransaction(r *Request, req *kmsg.TxnOffsetCommitRequest) []error {
+// commitInTransaction commits validated offsets and returns one result per partition, in request order.
+func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) []error {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
 	defer cancel()
 	reply, err := a.Groups.TxnOffsetCommit(ctx, req, func(ctx context.Context, partition int32, add bool) error {
@@ -340,7 +334,7 @@ func (a *brokerAPI) commitInTransaction(r *Request, req *kmsg.TxnOffsetCommitReq
 	for i := range req.Topics {
 		for k := range req.Topics[i].Partitions {
 			if err != nil {
-				results = append(results, unanswered(err))
+				results = append(results, coordinatorError(err))
 			} else {
 				results = append(results, reply.Topics[i].Partitions[k].Err)
 			}
@@ -349,7 +343,7 @@ func (a *brokerAPI) commitInTransaction(r *Request, req *kmsg.TxnOffsetCommitReq
 	return results
 }
 
-// txnOffsetCode is what TxnOffsetCommit answers for one partition.
+// txnOffsetCode returns the TxnOffsetCommit error code for one partition.
 func txnOffsetCode(version int16, err error) int16 {
 	if errors.Is(err, broker.ErrTxnNetwork) {
 		err = kerr.CoordinatorLoadInProgress
@@ -359,7 +353,7 @@ func txnOffsetCode(version int16, err error) int16 {
 	case code == kerr.TransactionAbortable.Code && version < 4:
 		return kerr.InvalidTxnState.Code
 	case code == kerr.CoordinatorLoadInProgress.Code && version < 2:
-		return kerr.CoordinatorNotAvailable.Code // old clients do not know the other
+		return kerr.CoordinatorNotAvailable.Code // old clients do not retry COORDINATOR_LOAD_IN_PROGRESS
 	}
 	return code
 }
@@ -371,15 +365,15 @@ const (
 	tagTransactionClientHost = 10001
 )
 
-// describeTransactions shows transactional ids (KIP-664).
-func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
+// describeTransactions returns the state of transactional ids (KIP-664).
+func (a *brokerAPI) describeTransactions(r *network.Request, req *kmsg.DescribeTransactionsRequest) *kmsg.DescribeTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range req.TransactionalIDs {
 		out := kmsg.NewDescribeTransactionsResponseTransactionState()
 		out.TransactionalID, out.ProducerID, out.ProducerEpoch, out.StartTimestamp = id, -1, -1, -1
 		out.Topics = []kmsg.DescribeTransactionsResponseTransactionStateTopic{}
 		a.describeTransaction(r, id, &out)
-		if !r.reserve(&out) {
+		if !r.Reserve(&out) {
 			return resp
 		}
 		resp.TransactionStates = append(resp.TransactionStates, out)
@@ -387,8 +381,8 @@ func (a *brokerAPI) describeTransactions(r *Request, req *kmsg.DescribeTransacti
 	return resp
 }
 
-func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
-	if !r.mayTransact(security.Describe, id) {
+func (a *brokerAPI) describeTransaction(r *network.Request, id string, out *kmsg.DescribeTransactionsResponseTransactionState) {
+	if !authorizeTransactionalID(r, security.Describe, id) {
 		out.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return
 	}
@@ -397,13 +391,13 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 		err = found.Err
 	}
 	if err != nil {
-		out.ErrorCode = errorCode(unanswered(err))
+		out.ErrorCode = errorCode(coordinatorError(err))
 		return
 	}
 	out.State, out.TimeoutMillis, out.StartTimestamp = found.State.String(), found.TimeoutMs, found.Start
 	out.ProducerID, out.ProducerEpoch = found.ProducerID, found.ProducerEpoch
 	for _, tp := range found.Partitions {
-		if !r.mayTopic(security.Describe, tp.Topic) {
+		if !authorizeTopic(r, security.Describe, tp.Topic) {
 			continue
 		}
 		n := len(out.Topics)
@@ -421,10 +415,9 @@ func (a *brokerAPI) describeTransaction(r *Request, id string, out *kmsg.Describ
 	}
 }
 
-// listTransactions lists the transactional ids that this broker coordinates (KIP-664).
-//
-// v1 by duration. v2 by a pattern of the id.
-func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
+// listTransactions lists the transactional ids that this broker coordinates (KIP-664). v1 adds a duration filter and v2
+// an id pattern.
+func (a *brokerAPI) listTransactions(r *network.Request, req *kmsg.ListTransactionsRequest) *kmsg.ListTransactionsResponse {
 	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	resp.UnknownStateFilters, resp.TransactionStates = []string{}, []kmsg.ListTransactionsResponseTransactionState{}
 	slices.Sort(req.ProducerIDFilters)
@@ -458,11 +451,11 @@ func (a *brokerAPI) listTransactions(r *Request, req *kmsg.ListTransactionsReque
 		listed, err = matchingIDs(r.Context(), listed, pattern)
 	}
 	if err != nil {
-		resp.ErrorCode = errorCode(unanswered(err))
+		resp.ErrorCode = errorCode(coordinatorError(err))
 		return resp
 	}
 	for _, one := range listed {
-		if !r.mayTransact(security.Describe, one.ID) {
+		if !authorizeTransactionalID(r, security.Describe, one.ID) {
 			continue
 		}
 		out := kmsg.NewListTransactionsResponseTransactionState()

@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -6,8 +6,6 @@ import (
 	"runtime"
 	"sync/atomic"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -69,8 +67,7 @@ func (t traffic) used() int64 { return t.clients.used() + t.admin.used() + t.con
 func (c *conn) budgetsFor(key int16) *budgets {
 	t := &c.srv.traffic
 	if c.ln.scope == wire.ScopeController {
-		if key == wire.KeyQuorumPeer || key == wire.KeyFetch || key == wire.KeyApiVersions ||
-			clusterHandlers[key] != nil && key != int16(kmsg.Envelope) {
+		if key == wire.KeyApiVersions || c.ln.handlers[key].ControlPlane {
 			return t.control
 		}
 		return t.admin
@@ -82,8 +79,11 @@ func (c *conn) budgetsFor(key int16) *budgets {
 	return t.clients
 }
 
-// fromBroker reports whether the request comes from a verified broker of this cluster.
-func (r *Request) fromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
+// FromBroker reports whether the request comes from a verified broker of this cluster.
+func (r *Request) FromBroker() bool { return r.budgets == r.conn.srv.traffic.brokers }
+
+// Administrative reports whether the request arrived on a controller listener and is not control-plane traffic.
+func (r *Request) Administrative() bool { return r.budgets == r.conn.srv.traffic.admin }
 
 var (
 	errTooSlow   = errors.New("the client sent or read too slowly while other requests were queued for memory")
@@ -100,12 +100,12 @@ func (c *conn) checkPeer() error {
 	return nil
 }
 
-// hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
-// request can wait for anything. If the memory is needed for other requests, a long poll's context ends, and another
+// Hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
+// request can wait for anything. If other requests need the memory, a long poll's context is cancelled, and any other
 // client request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
-func (r *Request) hold(n int64, longPoll bool) error {
+func (r *Request) Hold(n int64, longPoll bool) error {
 	c := r.conn
-	if r.fromBroker() {
+	if r.FromBroker() {
 		return nil
 	}
 	if c.allowanceUsed.Add(n) <= requestAllowance {
@@ -131,15 +131,18 @@ func (r *Request) hold(n int64, longPoll bool) error {
 	return nil
 }
 
-// releaseAdmission returns the memory under which the request was received and decoded.
-func (r *Request) releaseAdmission() {
+// ShrinkHold reduces the memory charged by Hold to n bytes.
+func (r *Request) ShrinkHold(n int64) { r.handling.shrink(n) }
+
+// ReleaseAdmission returns the memory under which the request was received and decoded.
+func (r *Request) ReleaseAdmission() {
 	r.receiving.release()
 	r.admitted.release()
 	r.receiving, r.admitted = nil, nil
 }
 
-// releaseRequest drops the request's frame and message, and returns all memory except that of the response.
-func (r *Request) releaseRequest() {
+// ReleaseRequest drops the request's frame and message, and returns all memory except that of the response.
+func (r *Request) ReleaseRequest() {
 	r.ReleaseBody()
 	r.Msg, r.Produce, r.Fetch = nil, nil, nil
 	r.handling.release()
@@ -150,7 +153,7 @@ func (r *Request) releaseRequest() {
 // collectBefore runs the garbage collector before an allocation of n bytes under g, if n is a large part of the budget
 // and more such requests are queued. Served back to back, they would allocate faster than their memory is reclaimed.
 func (c *conn) collectBefore(n int64, g *grant) {
-	if n > max(c.srv.opts.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
+	if o := &c.srv.opts; o.CollectGarbage && n > max(o.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
 		runtime.GC()
 	}
 }

@@ -1,21 +1,19 @@
-package server
+package network
 
 import (
 	"context"
 	"runtime"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // maxBuilders limits the responses of one describe or list API that are built at the same time.
 const maxBuilders = 4
 
-// describing wraps the handler of a read-only API whose response can be much larger than its request.
+// boundResponse wraps the handler of a read-only API whose response can be much larger than its request.
 //
-// The response is charged to the sending budget while it is built (see Request.reserve). If the memory is not
+// The response is charged to the sending budget while it is built (see Request.Reserve). If the memory is not
 // available, the partial response is discarded and the handler runs again once it is, so a queued request holds no
 // response. A response above Options.MaxResponse closes the connection.
-func describing(h Handler) Handler {
+func boundResponse(h Handler) Handler {
 	handle := h.Handle
 	// An element exists before it is charged, so the number of builders bounds the uncharged memory.
 	builders := make(chan struct{}, min(2*runtime.GOMAXPROCS(0), maxBuilders))
@@ -30,9 +28,9 @@ func describing(h Handler) Handler {
 			r.builders, r.responseSize = builders, 0
 			resp := handle(r)
 			if r.responseSize == 0 && resp.msg != nil {
-				r.reserve(resp.msg)
+				r.Reserve(resp.msg)
 			}
-			r.leaveBuilders()
+			r.LeaveBuilders()
 			if r.responseSize <= max(r.reserved, responseAllowance) {
 				resp.size = r.responseSize
 				return resp
@@ -40,7 +38,7 @@ func describing(h Handler) Handler {
 			if most := c.srv.opts.MaxResponse; r.responseSize > most {
 				return CloseConnection(&TooCostlyError{Key: r.Key, Size: r.Size, Cost: r.responseSize, Max: most})
 			}
-			if err := r.awaitSending(r.responseClass()); err != nil {
+			if err := r.AwaitSending(r.responseClass()); err != nil {
 				return CloseConnection(err)
 			}
 		}
@@ -48,26 +46,21 @@ func describing(h Handler) Handler {
 	return h
 }
 
-// large is reply for an API that needs describing.
-func large[Req kmsg.Request, Resp kmsg.Response](b *BrokerAPI, handle func(*brokerAPI, *Request, Req) Resp) Handler {
-	return describing(reply(b, handle))
-}
-
-// leaveBuilders lets another request of the API build its response. A handler calls it before a long wait.
-func (r *Request) leaveBuilders() {
+// LeaveBuilders lets another request of the API build its response. A handler calls it before a long wait.
+func (r *Request) LeaveBuilders() {
 	if r.builders != nil {
 		<-r.builders
 		r.builders = nil
 	}
 }
 
-// reserve charges the element of a response that part points to. If it returns false, the handler must return; its
+// Reserve charges the element of a response that part points to. If it returns false, the handler must return; its
 // response is discarded. Handlers that describe each entry of the request call it for every element, since entries can
 // repeat. The response of a handler that never calls it is charged as a whole.
-func (r *Request) reserve(part any) bool {
-	r.responseSize += sizeOf(part)
+func (r *Request) Reserve(part any) bool {
+	r.responseSize += SizeOf(part)
 	return r.responseSize <= max(r.reserved, responseAllowance) ||
-		r.responseSize <= r.conn.srv.opts.MaxResponse && r.trySending(r.responseClass())
+		r.responseSize <= r.conn.srv.opts.MaxResponse && r.TrySending(r.responseClass())
 }
 
 // responseClass returns the upper bound of the size class of the response being built.
@@ -81,8 +74,8 @@ func (r *Request) responseClass() int64 {
 	return r.conn.srv.opts.MaxResponse
 }
 
-// trySending reserves n bytes in total for the response if that needs no waiting.
-func (r *Request) trySending(n int64) bool {
+// TrySending reserves n bytes in total for the response if that needs no waiting.
+func (r *Request) TrySending(n int64) bool {
 	if n <= max(r.reserved, responseAllowance) {
 		return true
 	}
@@ -96,11 +89,22 @@ func (r *Request) trySending(n int64) bool {
 	return true
 }
 
-// awaitSending reserves n bytes in total for the response. It fails if the connection ends first.
-func (r *Request) awaitSending(n int64) error {
-	if r.trySending(n) {
+// AwaitSending reserves n bytes in total for the response. It fails if the connection ends first.
+func (r *Request) AwaitSending(n int64) error {
+	if r.TrySending(n) {
 		return nil
 	}
 	r.sending, r.reserved = r.budgets.sending.grant(n), n
 	return r.sending.take(r.conn.ctx, n, r.conn.checkPeer)
+}
+
+// ReuseOrAwaitSending is AwaitSending, except that a response that fits in the request's handling memory is sent under
+// that. A preempted long poll would otherwise keep this memory while it queues behind slow readers.
+func (r *Request) ReuseOrAwaitSending(n int64) error {
+	if n <= responseAllowance || r.handling == nil || n > r.handling.held {
+		return r.AwaitSending(n)
+	}
+	r.sending.release()
+	r.sending, r.handling = r.handling, nil
+	return nil
 }

@@ -1,4 +1,4 @@
-package server
+package network
 
 import (
 	"context"
@@ -75,7 +75,7 @@ func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T
 			{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker},
 			{Name: "CONTROLLER", Address: "127.0.0.1:0", Scope: wire.ScopeController},
 		},
-		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController,
+		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController, ControlPlane: true,
 			Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}},
 	})
 	s.traffic.clients.decoding.exhaust(t)
@@ -156,11 +156,11 @@ func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
 func TestAmplifiedResponseIsBounded(t *testing.T) {
 	t.Parallel()
 	name := strings.Repeat("n", 30_000)
-	s, addr := start(t, Options{Handlers: []Handler{describing(metadataHandler(func(r *Request) Response {
+	s, addr := start(t, Options{Handlers: []Handler{boundResponse(metadataHandler(func(r *Request) Response {
 		resp := kmsg.NewPtrMetadataResponse()
 		for range r.Msg.(*kmsg.MetadataRequest).Topics {
 			topic := kmsg.MetadataResponseTopic{Topic: &name}
-			if !r.reserve(&topic) {
+			if !r.Reserve(&topic) {
 				break
 			}
 			resp.Topics = append(resp.Topics, topic)
