@@ -97,3 +97,14 @@ func (r *Request) AwaitSending(n int64) error {
 	r.sending, r.reserved = r.budgets.sending.grant(n), n
 	return r.sending.take(r.conn.ctx, n, r.conn.checkPeer)
 }
+
+// ReuseOrAwaitSending is AwaitSending, except that a response that fits in the request's handling memory is sent under
+// that. A preempted long poll would otherwise keep this memory while it queues behind slow readers.
+func (r *Request) ReuseOrAwaitSending(n int64) error {
+	if n <= responseAllowance || r.handling == nil || n > r.handling.held {
+		return r.AwaitSending(n)
+	}
+	r.sending.release()
+	r.sending, r.handling = r.handling, nil
+	return nil
+}

@@ -51,7 +51,7 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	// The read results, about half of the cost, stay in memory until the response is sent.
 	if !r.TrySending(cost/2 + int64(resp.BufferSize())) {
 		resp.NoCopy = true
-		if err := r.AwaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
+		if err := r.ReuseOrAwaitSending(cost/2 + int64(resp.BufferSize())); err != nil {
 			release()
 			return network.CloseConnection(err)
 		}
