@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/coordinator"
 )
 
-// The markers of a request are written together, up to a bound of partitions; two of one producer for one partition one
-// after the other, and the answer is the later one's.
+// Markers are written in bounded batches. Two markers for the same producer and partition are written in order, and the
+// later result is returned.
 func TestMarkersAreWrittenTogether(t *testing.T) {
 	t.Parallel()
 	var calls [][]coordinator.Marker
@@ -57,14 +57,14 @@ func TestMarkersAreWrittenTogether(t *testing.T) {
 		t.Errorf("two of one producer: %+v, %v", calls, w.codes)
 	}
 	calls = nil
-	many := make([]int32, markersAtOnce+500)
+	many := make([]int32, maxMarkersInFlight+500)
 	for i := range many {
 		many[i] = int32(i) + 10
 	}
 	add(4, 0, many...)
 	add(5, 0, many[:100]...)
 	w.flush()
-	if len(calls) != 2 || len(calls[0][0].Partitions) != markersAtOnce || len(calls[1]) != 2 || len(calls[1][0].Partitions) != 500 {
+	if len(calls) != 2 || len(calls[0][0].Partitions) != maxMarkersInFlight || len(calls[1]) != 2 || len(calls[1][0].Partitions) != 500 {
 		t.Errorf("%d calls for many", len(calls))
 	}
 }

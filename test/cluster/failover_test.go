@@ -123,11 +123,11 @@ func TestM056_voters(t *testing.T) {
 		{"remove nobody", remove("trio", 9, dir), 127},
 	} {
 		for where, n := range map[string]*node.Node{"PLAINTEXT": tr.nodes[11], "CONTROLLER": tr.nodes[leader]} {
-			if got := voterCode(request[kmsg.Response](t, n, where, c.req)); got != c.code {
+			if got := voterCode(testutil.Request[kmsg.Response](t, n, where, c.req)); got != c.code {
 				t.Errorf("%s, at %s: code %d, want %d", c.what, where, got, c.code)
 			}
 		}
-		if got := voterCode(request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 && c.code != 104 {
+		if got := voterCode(testutil.Request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 && c.code != 104 {
 			t.Errorf("%s, at a controller that does not lead: code %d", c.what, got)
 		}
 	}

@@ -94,7 +94,7 @@ func (m *movingTopic) view(args ...string) (v admin.PlanStatus) {
 
 func (m *movingTopic) rejected(words string, args ...string) {
 	m.t.Helper()
-	check(m.t, runAt(m.bootstrap(), "", append([]string{"partition"}, args...)...), exitFailed, args, words)
+	check(m.t, runAt(m.bootstrap(), "", append([]string{"partition"}, args...)...), 1, args, words)
 }
 
 // awaitPlaces waits until every running broker has the replicas that a plan leads to, on disk too, and no throttle is left.
@@ -122,7 +122,11 @@ func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus
 	m.t.Helper()
 	path := filepath.Join(m.t.TempDir(), "plan.json")
 	v := m.view(append([]string{"reassign", "plan", "--save", path}, args...)...)
-	plan, err := readReassignPlan(path)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	plan, err := admin.ParsePlan(text)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -198,7 +202,7 @@ func TestReassignGoals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check(t, runAt(m.bootstrap(), "", "partition", "reassign", "execute", kafkas), exitUsage, nil, "--reassignment-json-file")
+	check(t, runAt(m.bootstrap(), "", "partition", "reassign", "execute", kafkas), 2, nil, "--reassignment-json-file")
 	m.rejected("only 3 brokers can hold one", "reassign", "plan", "--replication-factor", "4")
 	m.rejected("there is no topic movng", "reassign", "plan", "movng", "--balance")
 	m.rejected("broker 7 is not running", "reassign", "plan", "--drain", "7")
