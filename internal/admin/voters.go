@@ -92,7 +92,7 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 
 // identifyController asks a controller who it is.
 func identifyController(ctx context.Context, addr, clusterID string) (metadata.VotersEntry, error) {
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, addr, wire.DialOptions{ClientID: "stele"})
+	conn, err := wire.Dialer{}.Dial(ctx, addr, wire.DialOptions{ClientID: "stele"})
 	if err != nil {
 		return metadata.VotersEntry{}, err
 	}

@@ -43,7 +43,8 @@ type Options struct {
 	// PreviousBrokerEpoch is what the clean-shutdown files agree on, -1 unknown (KIP-966).
 	PreviousBrokerEpoch int64
 	Controllers         []Controller // where to look for the quorum
-	Dial                wire.DialFunc
+	ControllerDialer    wire.Dialer  // for the controller listener
+	BrokerDialer        wire.Dialer  // for the inter-broker listener
 
 	HeartbeatInterval    time.Duration // broker.heartbeat.interval.ms
 	RegistrationTimeout  time.Duration // initial.broker.registration.timeout.ms
@@ -94,8 +95,8 @@ func New(opts Options) *Broker {
 	b.image.Store(metadata.EmptyImage())
 	b.builder = newImageBuilder(b.registered, b.publish)
 	b.observer = newObserver(&b.opts, b.builder.apply, b.builder.restore)
-	b.channel = newChannel(opts.NodeID, opts.Dial, b.observer.leaderAddr, opts.Logger)
-	b.forwarding = newChannel(opts.NodeID, opts.Dial, b.observer.leaderAddr, opts.Logger)
+	b.channel = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
+	b.forwarding = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.life = newLifecycle(&b.opts)
 	b.life.do = b.channel.Do
 	b.life.image = b.known

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"strings"
 	"sync"
 	"testing"
@@ -75,7 +74,7 @@ func startBrokerThatTells(t *testing.T, f *fakeController, onStanding func(strin
 	p := &published{moved: make(chan struct{})}
 	b := New(Options{
 		NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
-		Controllers: []Controller{{ID: -1, Addr: f.listener.Addr().String()}}, Dial: (&net.Dialer{}).DialContext,
+		Controllers:       []Controller{{ID: -1, Addr: f.listener.Addr().String()}},
 		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second, QuorumRequestTimeout: 2 * time.Second,
 		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onStanding,
 		Logger: slog.New(slog.DiscardHandler),

@@ -37,7 +37,7 @@ const connectTimeout = 10 * time.Second
 // NOT_CONTROLLER. Safe for concurrent use.
 type channel struct {
 	nodeID int32
-	dial   wire.DialFunc
+	dialer wire.Dialer
 	target func() (addr string, changed <-chan struct{}) // the leader, as the observer knows it
 	logger *slog.Logger
 
@@ -50,8 +50,8 @@ type channel struct {
 	addr string
 }
 
-func newChannel(nodeID int32, dial wire.DialFunc, target func() (string, <-chan struct{}), logger *slog.Logger) *channel {
-	c := &channel{nodeID: nodeID, dial: dial, target: target, logger: logger, dialing: make(chan struct{}, 1)}
+func newChannel(nodeID int32, dialer wire.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger) *channel {
+	c := &channel{nodeID: nodeID, dialer: dialer, target: target, logger: logger, dialing: make(chan struct{}, 1)}
 	c.life, c.end = context.WithCancel(context.Background())
 	return c
 }
@@ -142,7 +142,7 @@ func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	defer context.AfterFunc(c.life, cancel)()
-	conn, err := wire.Dial(connecting, c.dial, addr, wire.DialOptions{ClientID: fmt.Sprint("broker-", c.nodeID)})
+	conn, err := c.dialer.Dial(connecting, addr, wire.DialOptions{ClientID: fmt.Sprint("broker-", c.nodeID)})
 	if err != nil {
 		return nil, err
 	}

@@ -76,7 +76,7 @@ func TestGoneClientLeavesTheChannel(t *testing.T) {
 		}
 	})
 	never := make(chan struct{})
-	c := newChannel(1, (&net.Dialer{}).DialContext, func() (string, <-chan struct{}) { return l.Addr().String(), never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, wire.Dialer{}, func() (string, <-chan struct{}) { return l.Addr().String(), never }, slog.New(slog.DiscardHandler))
 	defer serving.Wait()
 	defer l.Close()
 	defer c.close()
@@ -119,7 +119,7 @@ func TestChannelWithAnAddressThatSwallows(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	never := make(chan struct{})
-	c := newChannel(1, dial, func() (string, <-chan struct{}) { return "192.0.2.1:9093", never }, slog.New(slog.DiscardHandler))
+	c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) { return "192.0.2.1:9093", never }, slog.New(slog.DiscardHandler))
 	first := make(chan error, 1)
 	go func() {
 		_, err := c.Do(t.Context(), kmsg.NewPtrEnvelopeRequest())
@@ -147,7 +147,7 @@ func TestChannelLeavesAnUnreachableFormerLeader(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		c := newChannel(1, dial, func() (string, <-chan struct{}) {
+		c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
 			select {
 			case <-elected:
 				return "new:9093", nil

@@ -72,7 +72,7 @@ func (l *leaderEndpoint) connect(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-	conn, err := wire.Dial(limited, l.broker.opts.Dial, addr, wire.DialOptions{
+	conn, err := l.broker.opts.BrokerDialer.Dial(limited, addr, wire.DialOptions{
 		ClientID: fmt.Sprintf("broker-%d-fetcher", l.broker.opts.NodeID), ReceiveBuffer: l.o.ReceiveBuffer,
 		// A leader returns the first batch whatever its size (KIP-74), so no local setting bounds the response.
 		MaxFrame: math.MaxInt32,

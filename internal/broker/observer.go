@@ -135,7 +135,7 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 	o.asking = addr
 	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
 	defer cancel()
-	conn, err := wire.Dial(attempt, o.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
+	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
 	if err != nil {
 		o.leaderLost()
 		return nil, err

@@ -80,7 +80,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	options := wire.DialOptions{ClientID: p.clientID, Broker: p.broker.identity()}
-	conn, err := wire.Dial(limited, p.broker.opts.Dial, addr, options)
+	conn, err := p.broker.opts.BrokerDialer.Dial(limited, addr, options)
 	if err != nil {
 		return nil, err
 	}

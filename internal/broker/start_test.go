@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // M-028: a broker that starts while no controller is there gives up after initial.broker.registration.timeout.ms, a
@@ -29,14 +30,14 @@ func TestM028_start_without_controllers(t *testing.T) {
 				b := New(Options{
 					NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 					Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-					Dial: func(context.Context, string, string) (net.Conn, error) {
+					ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 						if up == 0 || time.Since(start) < up {
 							return nil, errors.New("connection refused")
 						}
 						ours, theirs := net.Pipe()
 						serving.Go(func() { f.serve(theirs) })
 						return ours, nil
-					},
+					}},
 					HeartbeatInterval: 2 * time.Second, RegistrationTimeout: time.Minute, QuorumRequestTimeout: 2 * time.Second,
 					ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, Logger: slog.New(slog.DiscardHandler),
 				})
@@ -71,7 +72,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		b := New(Options{
 			NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 			Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-			Dial: func(context.Context, string, string) (net.Conn, error) {
+			ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				mu.Lock()
 				defer mu.Unlock()
 				if away {
@@ -81,7 +82,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 				ends = append(ends, theirs)
 				serving.Go(func() { f.serve(theirs) })
 				return ours, nil
-			},
+			}},
 			HeartbeatInterval: 2 * time.Second, RegistrationTimeout: time.Minute, QuorumRequestTimeout: 2 * time.Second,
 			ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, Logger: slog.New(slog.DiscardHandler),
 		})
@@ -191,11 +192,11 @@ func TestSlowRecoveryOutlastsTheRegistrationTimeout(t *testing.T) {
 		var serving sync.WaitGroup
 		b := New(Options{
 			NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-			Dial: func(context.Context, string, string) (net.Conn, error) {
+			ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				ours, theirs := net.Pipe()
 				serving.Go(func() { f.serve(theirs) })
 				return ours, nil
-			},
+			}},
 			HeartbeatInterval: time.Second, RegistrationTimeout: time.Second, QuorumRequestTimeout: time.Second,
 			Publish: func(*metadata.Image, *metadata.Delta) error { <-time.After(3 * time.Second); return nil },
 			Logger:  slog.New(slog.DiscardHandler),

@@ -45,7 +45,7 @@ func (n *Node) connectControllers() error {
 		names = append(names, l.Name)
 	}
 	n.peers = quorum.NewMesh(quorum.MeshOptions{
-		Identity: n.Identity(), Addresses: addresses, Listeners: names, Dial: n.opts.Dial,
+		Identity: n.Identity(), Addresses: addresses, Listeners: names, Dialer: n.dialers.controller,
 		Timeout: n.config.Duration("controller.quorum.request.timeout.ms"), ErrorCode: server.ErrorCode, Logger: n.logger,
 	})
 	n.onStop(n.peers.Close)
@@ -372,7 +372,7 @@ func (n *Node) requestVote(ctx context.Context) error {
 func (n *Node) requestController(ctx context.Context, addr string, req kmsg.Request) (kmsg.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, n.config.Duration("controller.quorum.request.timeout.ms"))
 	defer cancel()
-	conn, err := wire.Dial(ctx, n.opts.Dial, addr, wire.DialOptions{ClientID: fmt.Sprint("controller-", n.id)})
+	conn, err := n.dialers.controller.Dial(ctx, addr, wire.DialOptions{ClientID: fmt.Sprint("controller-", n.id)})
 	if err != nil {
 		return nil, err
 	}

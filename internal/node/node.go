@@ -37,6 +37,7 @@ type Node struct {
 	logger *slog.Logger
 	id     int32
 
+	dialers          dialers
 	plan             *directoryPlan
 	takeover         *takeover // nil: the directories are ours already
 	incarnation      kafka.UUID
@@ -94,6 +95,7 @@ func (n *Node) start(ctx context.Context) (err error) {
 	if err := checkSecurityProtocols(c); err != nil {
 		return err
 	}
+	n.dialers = newDialers(n.opts.Dial)
 	if err := n.planDirectories(); err != nil {
 		return err
 	}

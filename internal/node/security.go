@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/config"
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // checkSecurityProtocols refuses a configuration that asks for protection which this version does not give: a node
@@ -19,4 +20,15 @@ func checkSecurityProtocols(c *config.Broker) error {
 		}
 	}
 	return nil
+}
+
+// dialers holds one dialer for each listener to which a node sends requests.
+type dialers struct {
+	controller  wire.Dialer // controller.listener.names
+	interBroker wire.Dialer // inter.broker.listener.name
+}
+
+// newDialers returns plaintext dialers; checkSecurityProtocols has rejected every other protocol.
+func newDialers(transport wire.DialFunc) dialers {
+	return dialers{controller: wire.Dialer{Transport: transport}, interBroker: wire.Dialer{Transport: transport}}
 }

@@ -28,7 +28,7 @@ type MeshOptions struct {
 	Addresses map[int32]string
 	// Listeners are the names of controller listeners by which voters are reached, the best first.
 	Listeners []string
-	Dial      wire.DialFunc
+	Dialer    wire.Dialer
 	// Timeout is controller.quorum.request.timeout.ms.
 	Timeout   time.Duration
 	ErrorCode func(error) int16
@@ -547,7 +547,7 @@ func (l *lane) deliver(batch [][]byte) error {
 func (m *Mesh) dial(ctx context.Context, addr string) (*wire.Conn, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
-	return wire.Dial(limited, m.o.Dial, addr, wire.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))})
+	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))})
 }
 
 // check says whether the voter that was meant has answered, and well.

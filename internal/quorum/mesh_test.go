@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"github.com/stelelog/stele/internal/wire"
 )
 
 // A leader's process that is killed may close a connection before its listener, so that the next one is let in and ended
@@ -24,10 +26,10 @@ func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
 		dials := 0
 		m := NewMesh(MeshOptions{
 			Identity: identityOf(testVoter(id%3 + 1)), Addresses: map[int32]string{id: "leader:1"}, Timeout: follower.core.o.Config.ElectionTimeout,
-			Dial: func(context.Context, string, string) (net.Conn, error) {
+			Dialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				dials++
 				return nil, answers[min(dials, len(answers))-1]
-			},
+			}},
 			ErrorCode: func(error) int16 { return -1 }, Logger: slog.New(slog.DiscardHandler),
 		})
 		defer m.Close()

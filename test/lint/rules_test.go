@@ -88,6 +88,12 @@ var rules = []rule{
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",
 	},
 	{
+		name:    "connection without a dialer",
+		pattern: regexp.MustCompile(`\bwire\.Dial\(`),
+		in:      func(p string) bool { return !isTest(p) && under(p, "internal") },
+		instead: "use the wire.Dialer that package node builds for the listener",
+	},
+	{
 		name:    "printing",
 		pattern: regexp.MustCompile(`\bfmt\.(Print|Println|Printf)\(`),
 		in:      func(p string) bool { return !isTest(p) && under(p, "internal") && !under(p, "internal/cli") },
