@@ -85,14 +85,14 @@ func TestAdmitTransaction(t *testing.T) {
 			t.Errorf("%s: %s, want %s", got[i].Topic, said, want)
 		}
 	}
-	if len(c.asked) != 1 || fmt.Sprint(c.asked[0]) != "{tx 7 3 false [{a 0} {b 0}]}" {
+	if len(c.asked) != 1 || fmt.Sprint(c.asked[0]) != "{tx 7 3 false [a-0 b-0]}" {
 		t.Errorf("asked %+v", c.asked)
 	}
 	c.answers = nil
 	if got, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 1), txnBatch(7, 3, 0)); err != nil || got[0].Err != nil || got[1].Err != nil || got[0].BaseOffset != 1 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if len(c.asked) != 2 || fmt.Sprint(c.asked[1]) != "{tx 7 3 true [{b 0}]}" {
+	if len(c.asked) != 2 || fmt.Sprint(c.asked[1]) != "{tx 7 3 true [b-0]}" {
 		t.Errorf("asked %+v", c.asked[1:])
 	}
 	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.asked) != 2 {

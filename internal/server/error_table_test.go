@@ -2,6 +2,7 @@ package server
 
 import (
 	"os"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -14,17 +15,17 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, room := range []string{"controller", "group", "quorum", "replica", "txn"} {
-		text, err := os.ReadFile("../" + room + "/errors.go")
+	for _, dir := range []string{"controller", "group", "quorum", "replica/core", "txn"} {
+		text, err := os.ReadFile("../" + dir + "/errors.go")
 		if err != nil {
 			t.Fatal(err)
 		}
 		names := regexp.MustCompile(`(?m)^\t(Err[A-Za-z]+)\s+=`).FindAllStringSubmatch(string(text), -1)
 		if len(names) < 5 {
-			t.Errorf("%s: %d errors found", room, len(names))
+			t.Errorf("%s: %d errors found", dir, len(names))
 		}
 		for _, name := range names {
-			if qualified := room + "." + name[1]; !strings.Contains(string(table), qualified) && !inside[qualified] {
+			if qualified := path.Base(dir) + "." + name[1]; !strings.Contains(string(table), qualified) && !inside[qualified] {
 				t.Errorf("%s has no code", qualified)
 			}
 		}
@@ -32,4 +33,4 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 }
 
 // inside lists errors that never reach a client, or are aliases of other errors.
-var inside = map[string]bool{"replica.ErrCorrupt": true, "replica.ErrInvalidProducerEpoch": true, "replica.ErrInvalidTxnState": true, "replica.ErrLeaderFailed": true, "quorum.ErrNotController": true}
+var inside = map[string]bool{"core.ErrCorrupt": true, "core.ErrLeaderFailed": true, "quorum.ErrNotController": true}

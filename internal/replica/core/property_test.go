@@ -14,6 +14,7 @@ type model struct {
 	isr      map[int32]bool
 	joining  int32 // -1 none
 	leaving  bool
+	rejected [5]bool // by replica id: its last ISR expansion was rejected
 	history  map[int32][]modelFetch
 	fenced   map[int32]bool
 	now      time.Time
@@ -61,7 +62,7 @@ func (m *model) advance() {
 	}
 	for m.hw < m.end {
 		for id := int32(2); id <= 4; id++ {
-			counts := m.isr[id] || id == m.joining || !m.fenced[id] && !m.slow(id)
+			counts := m.isr[id] || id == m.joining || !m.rejected[id] && !m.fenced[id] && !m.slow(id)
 			if counts && m.endOf(id) <= m.hw {
 				return
 			}
@@ -136,7 +137,11 @@ func TestHighWatermarkAndISRAgreeWithADumberImplementation(t *testing.T) {
 					return
 				}
 				inFlight = false
-				if rapid.Bool().Draw(t, "accepted") {
+				accepted := rapid.Bool().Draw(t, "accepted")
+				if m.joining >= 0 {
+					m.rejected[m.joining] = !accepted
+				}
+				if accepted {
 					m.isr = map[int32]bool{}
 					for _, member := range sent.NewISR {
 						m.isr[member.ID] = true
