@@ -124,7 +124,7 @@ func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus
 	v := m.view(append([]string{"reassign", "plan", "--save", path}, args...)...)
 	text, err := os.ReadFile(path)
 	if err != nil {
-		t.Fatal(err)
+		m.t.Fatal(err)
 	}
 	plan, err := admin.ParsePlan(text)
 	if err != nil {
