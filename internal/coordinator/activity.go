@@ -6,21 +6,21 @@ import (
 	"time"
 )
 
-// counts is what the shards of one kind have done together.
+// counts holds the counters shared by all shards of a host.
 type counts struct{ loads, loadTime, batches, records, failed atomic.Int64 }
 
-// Activity is what the shards of one internal topic are doing, and have done since the process began.
+// Activity holds one coordinator's gauges, and its counters since process start.
 type Activity struct {
 	Loading  int // shards that read their log, or wait for it to be replicated
 	Failed   int // shards whose log could not be read
 	Queued   int // events that wait for their shard
 	Loads    int64
-	LoadTime time.Duration // of all loads together
-	// Batches and Records were appended; FailedBatches could not be, or were not replicated in time.
+	LoadTime time.Duration // total of all loads
+	// Batches and Records count successful appends. FailedBatches counts failed appends and replication timeouts.
 	Batches, Records, FailedBatches int64
 }
 
-// Activity waits for no shard, so it also tells of one that is stuck.
+// Activity returns the current values without waiting for any shard, so it works even if one is stuck.
 func (h *host[S, R]) Activity() Activity {
 	c := &h.counts
 	a := Activity{

@@ -29,9 +29,8 @@ func offsetsTopicImage(t *testing.T, base *metadata.Image, remove, id kafka.UUID
 	return delta.Apply(base.Offset()+int64(len(records)), 0), delta
 }
 
-// When __consumer_offsets is made anew under its name, what was loaded of the old topic goes, although leader
-// epochs begin again at the number it was loaded under.
-func TestRemadeTopicUnloadsTheOldShards(t *testing.T) {
+// Recreating __consumer_offsets unloads the old shards, even if the new leader epoch equals the old one.
+func TestRecreatedTopicUnloadsTheOldShards(t *testing.T) {
 	for name, withDelta := range map[string]bool{"delta": true, "snapshot": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -21,22 +21,22 @@ func consumerJoin(member string) *kmsg.ConsumerGroupHeartbeatRequest {
 	}
 }
 
-// Jobs beside the shards run a few at a time, are cut off after a while, and do not keep a shard that moves.
-func TestJobsAreBoundedAndCutOff(t *testing.T) {
+// Background jobs have bounded concurrency, time out, and do not delay unloading.
+func TestJobsAreBoundedAndTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newTestRuntime(newMemoryPartition())
 		defer r.Close()
 		synctest.Wait()
 		var started atomic.Int32
 		for range 10 {
-			r.shards[0].beside(func(ctx context.Context) any {
+			r.shards[0].runInBackground(func(ctx context.Context) any {
 				started.Add(1)
 				<-ctx.Done()
 				return &group.RegexResult{}
 			})
 		}
 		<-time.After(jobTimeout * 3 / 2)
-		if n := started.Load(); n != 2*jobsAtOnce {
+		if n := started.Load(); n != 2*maxConcurrentJobs {
 			t.Errorf("%d jobs have started", n)
 		}
 		before := time.Now()
@@ -46,7 +46,7 @@ func TestJobsAreBoundedAndCutOff(t *testing.T) {
 	})
 }
 
-// A coordinator that is stopping says so before it finds fault with a request.
+// A stopping coordinator returns COORDINATOR_NOT_AVAILABLE before validating the request.
 func TestNotAvailableComesBeforeInvalid(t *testing.T) {
 	r := newTestRuntime(newMemoryPartition())
 	r.Close()
@@ -70,7 +70,7 @@ func TestTargetLargerThanABatch(t *testing.T) {
 		synctest.Wait()
 		for i := range members {
 			if i == members-1 {
-				<-time.After(time.Second) // the assignment interval: now all get their share at once
+				<-time.After(time.Second) // after the assignment interval, all members are assigned together
 			}
 			if reply, err := r.ConsumerGroupHeartbeat(t.Context(), group.RequestContext{}, consumerJoin(fmt.Sprint("m", i))); err != nil || reply.Err != nil {
 				t.Fatalf("member %d: %+v, %v", i, reply, err)

@@ -1,12 +1,10 @@
-// Package coordinator hosts the pure coordinator shards on the partitions of
-// internal topics: it loads a shard when this broker becomes the leader of its
-// partition, runs its events one by one, appends the records they lead to under
-// the expected leader epoch, and lets replies leave when the high watermark has
-// passed them.
+// Package coordinator runs the group and transaction state machines on the partitions of their internal topics. It
+// loads a shard when this broker becomes the partition's leader, feeds it events, appends its records under the
+// expected leader epoch, and sends replies once the high watermark has passed them. Start with host.go, then shard.go.
 //
-// One goroutine owns each shard. Records are replayed into the shard before they
-// are appended, so that the next request in the queue sees them; when the append
-// fails, the shard is taken back to the base of the batch and every operation in
-// it fails. Everything queued meanwhile goes into one batch: under load a commit
-// costs a share of an append, at rest it waits for nobody.
+// One goroutine owns each shard. Records are replayed before they are appended, so the next request sees them. If the
+// append fails, the shard is rolled back to the batch's base offset and every operation in the batch fails. Queued
+// events share one batch; there is no linger time.
+//
+// All mutexes are leaf locks, and none is held during IO or while a shard runs.
 package coordinator

@@ -9,13 +9,10 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// ErrLoading is what a request gets while its shard is being read from the log.
-// It is never answered as "no such group" or "no offset".
+// ErrLoading is returned while a shard is being loaded. It must never be reported as a missing group or offset.
 var ErrLoading = errors.New("the coordinator is loading")
 
-// writeError is what a client is told when a batch of records could not be
-// written or was not replicated in time: errors of the log become errors of the
-// coordinator that clients know how to retry.
+// writeError maps a failed append or a replication timeout to the coordinator error that clients expect.
 func writeError(err error) error {
 	var storage *replica.StorageError
 	switch {
@@ -34,6 +31,5 @@ func writeError(err error) error {
 	return shard.ErrUnknownServer
 }
 
-// errEndMoved says that somebody else wrote to the partition: what the shard holds
-// is no longer what the log says, and it must be loaded anew.
-var errEndMoved = errors.New("the log's end is not where the shard expects it")
+// errEndMoved reports that another leader wrote to the partition, so the shard's state is stale and must be reloaded.
+var errEndMoved = errors.New("the log end offset differs from the coordinator's")

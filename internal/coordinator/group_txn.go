@@ -12,12 +12,13 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// txnV2Offsets is the first version of TxnOffsetCommit whose producers leave it to the broker to add the offsets to
-// their transactions (KIP-890).
+// txnV2Offsets is the first TxnOffsetCommit version in which the broker adds the partition to the transaction
+// (KIP-890).
 const txnV2Offsets = 5
 
-// TxnOffsetCommit stores offsets in a transaction. verify asks the transaction's coordinator whether the partition of
-// __consumer_offsets is part of it, or, with add, makes it so; it is not called where the transaction is open already.
+// TxnOffsetCommit stores offsets in a transaction. verify must check with the transaction coordinator that the
+// __consumer_offsets partition is in the transaction, or add it. It is skipped if the partition already has the
+// transaction open.
 func (r *Runtime) TxnOffsetCommit(ctx context.Context, req *kmsg.TxnOffsetCommitRequest, verify func(ctx context.Context, partition int32, add bool) error) (*group.CommitReply, error) {
 	one, err := r.shardOf(req.Group)
 	if err == nil {
@@ -36,16 +37,16 @@ func (r *Runtime) TxnOffsetCommit(ctx context.Context, req *kmsg.TxnOffsetCommit
 			return nil, err
 		}
 	}
-	return ask[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to shard.ReplyTo) group.Effects {
+	return call[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to shard.ReplyTo) group.Effects {
 		fx := s.TxnOffsetCommit(now, to, req)
 		fx.Guard = guard
 		return fx
 	})
 }
 
-// CompleteTransaction writes a transaction's marker to a partition of __consumer_offsets, through its shard: the offsets
-// that the transaction holds become visible, or are dropped. It waits until the marker is replicated. The error is the
-// log's, ErrLoading, shard.ErrNotCoordinator or shard.ErrCoordinatorNotAvailable.
+// CompleteTransaction writes a marker to a __consumer_offsets partition through its shard, which commits or drops the
+// pending offsets, and waits for replication. It returns a log error, ErrLoading, shard.ErrNotCoordinator or
+// shard.ErrCoordinatorNotAvailable.
 func (r *Runtime) CompleteTransaction(ctx context.Context, partition int32, m record.EndTxnMarker, v2 bool) error {
 	one, err := r.shardAt(partition)
 	if err != nil {
@@ -66,9 +67,9 @@ func (r *Runtime) CompleteTransaction(ctx context.Context, partition int32, m re
 	}
 }
 
-// mark appends a marker and replays it. What is in the batch goes before it.
+// mark flushes the current batch, then appends and replays a marker.
 func (r *runner[S, R]) mark(m record.EndTxnMarker, v2 bool, written chan<- error) {
-	_ = r.flush() // whoever wrote has been told
+	_ = r.flush() // flush fails the affected requests itself
 	if r.moved != nil {
 		written <- shard.ErrNotCoordinator
 		return

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// fencingPartition refuses one producer, as a log does that got its marker after its guard was asked for.
+// fencingPartition rejects one producer, like a log that received its marker after verification began.
 type fencingPartition struct {
 	*memoryPartition
 	fenced int64
@@ -27,8 +27,8 @@ func (p fencingPartition) Append(b record.Batch, epoch int32, end int64, opts Ap
 	return p.memoryPartition.Append(b, epoch, end, opts)
 }
 
-// That a producer is fenced is told to it alone, not to whoever is next in the shard's queue.
-func TestRefusedProducerFailsNobodyElse(t *testing.T) {
+// A fenced producer's error does not affect the next request in the queue.
+func TestRejectedProducerDoesNotFailOtherRequests(t *testing.T) {
 	inTxn := func(t *testing.T, r *Runtime, groupID string, producer int64) error {
 		req := kmsg.NewPtrTxnOffsetCommitRequest()
 		req.Version, req.TransactionalID, req.Group, req.ProducerID = 3, groupID, groupID, producer

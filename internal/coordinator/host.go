@@ -13,17 +13,16 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// loadingAtOnce is how many shards of a kind read their logs at the same time: each holds a
-// piece of its log in memory.
-const loadingAtOnce = 4
+// maxConcurrentLoads limits the shards of a host that load at the same time, because each holds a read buffer.
+const maxConcurrentLoads = 4
 
-// Work beside the shards of a kind: so many jobs run at once, each for so long.
+// Concurrency limit and timeout of a host's background jobs.
 const (
-	jobsAtOnce = 2
-	jobTimeout = 10 * time.Second
+	maxConcurrentJobs = 2
+	jobTimeout        = 10 * time.Second
 )
 
-// machine is a pure shard as its runner drives it; *group.Shard and *txn.Shard are such. R is its kind of record.
+// machine is the state machine that a runner drives: *group.Shard or *txn.Shard. R is its record type.
 type machine[R any] interface {
 	Replay(offset, producerID int64, rec R)
 	ReplayEndTxn(offset, producerID int64, commit bool)
@@ -37,39 +36,37 @@ type machine[R any] interface {
 	Release()
 }
 
-// kind is what the shards of one internal topic have in common.
+// kind describes one type of coordinator: its topic, record codec and callbacks.
 type kind[S machine[R], R any] struct {
 	topic   string
 	make    func() S
 	encode  func(R) (key, value []byte, err error)
 	decode  func(key, value []byte) (rec R, known bool, err error)
-	timeout time.Duration // of a write that is not replicated
-	// watch, unless nil, is called when a load begins: seen is then told of every record of the log, and loaded of the
-	// end of the load.
+	timeout time.Duration // replication timeout of a write
+	// watch, if set, is called when a load begins. seen is then called for every record, and loaded at the end.
 	watch func() (seen func(R), loaded func(s S) shard.Effects[R])
-	// before, unless nil, is called before each event that the shard is given.
+	// before, if set, is called before each event.
 	before func(s S)
-	// outcome takes what came of an effect's work beside the shard; nil: there is none.
+	// outcome delivers the result of Effects.Background. It is nil for shards without background work.
 	outcome func(s S, now time.Time, of any) shard.Effects[R]
-	// after, unless nil, is called when the shard has seen how far its log is committed.
+	// after, if set, is called after the shard has been given the high watermark.
 	after func(r *runner[S, R])
 }
 
-// host holds the shards of those partitions of one internal topic that this broker leads. All methods may be called
-// concurrently.
+// host runs a shard for each partition of an internal topic that this broker leads. It is safe for concurrent use.
 type host[S machine[R], R any] struct {
 	kind    kind[S, R]
 	logger  *slog.Logger
 	now     func() time.Time
-	image   atomic.Pointer[metadata.Image] // the one applied last, nil before the first
-	slots   chan struct{}                  // taken while a shard loads
-	workers chan struct{}                  // taken while a job runs beside a shard
+	image   atomic.Pointer[metadata.Image] // last applied image; initially nil
+	slots   chan struct{}                  // semaphore for loads
+	workers chan struct{}                  // semaphore for background jobs
 	counts  counts
-	// logless are partitions that this broker is to lead, and had no log of. It belongs to apply.
+	// logless holds the partitions that this broker leads but could not open. Only apply uses it.
 	logless map[int32]bool
 
 	mu         sync.RWMutex
-	partitions int32 // of the topic; 0 while it is unknown
+	partitions int32 // partition count; 0 if unknown
 	shards     map[int32]*runner[S, R]
 	closed     bool
 
@@ -86,22 +83,20 @@ func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() 
 		logger = slog.Default()
 	}
 	return &host[S, R]{
-		kind: k, logger: logger, now: now, slots: make(chan struct{}, loadingAtOnce), shards: map[int32]*runner[S, R]{},
-		workers: make(chan struct{}, jobsAtOnce), waiting: map[shard.ReplyTo]chan shard.Response{}, logless: map[int32]bool{},
+		kind: k, logger: logger, now: now, slots: make(chan struct{}, maxConcurrentLoads), shards: map[int32]*runner[S, R]{},
+		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[shard.ReplyTo]chan shard.Response{}, logless: map[int32]bool{},
 	}
 }
 
-// SetPartitions says how many partitions the topic has.
+// SetPartitions sets the internal topic's partition count.
 func (h *host[S, R]) SetPartitions(n int32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.partitions = n
 }
 
-// Elected begins to load the shard of a partition that this broker now leads in
-// leaderEpoch. An older epoch than the one known, or the same, is ignored; a
-// higher one loads the shard again, because another leader may have reigned
-// between.
+// Elected starts loading the shard of a partition that this broker leads in leaderEpoch. An epoch that is not newer is
+// ignored. A newer epoch always reloads the shard, because another broker may have led in between.
 func (h *host[S, R]) Elected(partition, leaderEpoch int32, p Partition) {
 	h.mu.Lock()
 	old := h.shards[partition]
@@ -122,9 +117,7 @@ func (h *host[S, R]) Elected(partition, leaderEpoch int32, p Partition) {
 	h.shards[partition] = h.newRunner(partition, p, leaderEpoch)
 }
 
-// Resigned unloads a shard whose leadership ended by leaderEpoch. An epoch that is
-// not newer than the one the shard was loaded under is ignored. -1 always unloads:
-// the partition is gone.
+// Resigned unloads a shard if leaderEpoch is newer than the epoch in which it was loaded. Epoch -1 always unloads it.
 func (h *host[S, R]) Resigned(partition, leaderEpoch int32) {
 	h.mu.Lock()
 	old := h.shards[partition]
@@ -152,8 +145,8 @@ func (h *host[S, R]) Close() {
 	}
 }
 
-// PartitionFor is the partition of the topic that an id lives on, and
-// false while that topic does not exist.
+// PartitionFor returns the internal topic partition for a group or transactional id, or false if the topic does not
+// exist.
 func (h *host[S, R]) PartitionFor(id string) (int32, bool) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -163,13 +156,11 @@ func (h *host[S, R]) PartitionFor(id string) (int32, bool) {
 	return PartitionOf(id, h.partitions), true
 }
 
-// PartitionOf is the partition that an id lives on, of an internal topic with so many. (n is positive.)
+// PartitionOf returns the partition for a group or transactional id in a topic with n partitions. n must be positive.
 func PartitionOf(id string, n int32) int32 { return javaHash(id) % n }
 
-// javaHash is the absolute value of String.hashCode over UTF-16 units, 0 for the
-// one int32 that has none: how Kafka spreads groups and transactional ids, so that a log written by one
-// is found by the other. (Clearing the sign bit instead sends every id with a
-// negative hash elsewhere.)
+// javaHash returns the absolute value of Java's String.hashCode, or 0 for MinInt32. It must match Kafka exactly, so
+// that each can load the other's logs. Clearing the sign bit would give different results.
 func javaHash(text string) int32 {
 	var h int32
 	for _, c := range text {
@@ -259,14 +250,14 @@ func (h *host[S, R]) forget(to shard.ReplyTo) {
 	delete(h.waiting, to)
 }
 
-// ask runs one request on the shard of an id and waits for its reply.
-func ask[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
-	return askAndPark[T](ctx, h, id, nil, request)
+// call runs a request on the shard of an id and waits for the reply.
+func call[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
+	return callAndPark[T](ctx, h, id, nil, request)
 }
 
-// askAndPark is ask for a request whose reply may be long in coming. parked, unless nil, is called, by this goroutine, when
-// the shard has taken what it wants of the request and no reply is there yet.
-func askAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, parked func(), request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
+// callAndPark is like call, for requests that can wait for a long time. parked, if not nil, is called on the caller's
+// goroutine once the shard has consumed the request without replying.
+func callAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *host[S, R], id string, parked func(), request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R]) (T, error) {
 	var none T
 	one, err := h.shardOf(id)
 	if err != nil {
@@ -282,7 +273,7 @@ func askAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *h
 		if taken != nil {
 			defer close(taken)
 		}
-		r.absorb(request(r.shard, r.now(), to))
+		r.applyEffects(request(r.shard, r.now(), to))
 	})
 	if err != nil {
 		return none, err
@@ -313,7 +304,7 @@ func askAndPark[T shard.Response, S machine[R], R any](ctx context.Context, h *h
 	}
 }
 
-// read runs a look at one shard's state, which changes nothing.
+// read runs a read-only function on a shard's goroutine.
 func read[T any, S machine[R], R any](ctx context.Context, one *runner[S, R], look func(s S, now time.Time) T) (T, error) {
 	var none T
 	seen := make(chan T, 1)
@@ -330,8 +321,7 @@ func read[T any, S machine[R], R any](ctx context.Context, one *runner[S, R], lo
 	}
 }
 
-// apply loads the shards of partitions that this broker leads now, and unloads those it leads no longer. It returns the
-// image that was applied before. See Runtime.Apply.
+// apply loads and unloads shards to match img, and returns the previous image. See Runtime.Apply.
 func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metadata.Image, delta *metadata.Delta) (before *metadata.Image) {
 	before = h.image.Swap(img)
 	if before == nil {
@@ -339,7 +329,7 @@ func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metad
 	}
 	topic, exists := img.Topic(h.kind.topic)
 	if old, existed := before.Topic(h.kind.topic); existed && (!exists || old.ID != topic.ID) {
-		// The epochs of a topic made anew begin again: they say nothing to the old shards.
+		// A recreated topic restarts its leader epochs, so they cannot be compared with those of the old shards.
 		for _, partition := range h.loaded() {
 			h.Resigned(partition, -1)
 		}
@@ -356,7 +346,7 @@ func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metad
 			h.follow(brokerID, replicas, topic, id)
 		}
 	default:
-		// A log that a full disk had no room for is opened later, and no change of its partition tells of that.
+		// A log that could not be created on a full disk is opened later, without any metadata change.
 		for id := range h.logless {
 			if _, err := replicas.Partition(h.kind.topic, id); err == nil {
 				h.follow(brokerID, replicas, topic, id)
@@ -371,7 +361,7 @@ func (h *host[S, R]) apply(brokerID int32, replicas *replica.Manager, img *metad
 	return before
 }
 
-// follow brings one shard in line with the metadata.
+// follow loads or unloads one shard to match the metadata.
 func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *metadata.Topic, id int32) {
 	delete(h.logless, id)
 	state, ok := topic.Partition(id)
@@ -384,7 +374,7 @@ func (h *host[S, R]) follow(brokerID int32, replicas *replica.Manager, topic *me
 	}
 	hosted, err := replicas.Partition(h.kind.topic, id)
 	if err != nil {
-		h.logger.Error("coordinator shard has no log here", "topic", h.kind.topic, "partition", id, "leader_epoch", state.LeaderEpoch, "cause", err)
+		h.logger.Error("cannot load coordinator partition: its log is not open", "topic", h.kind.topic, "partition", id, "leaderEpoch", state.LeaderEpoch, "cause", err)
 		h.Resigned(id, -1)
 		h.logless[id] = true
 		return

@@ -30,9 +30,8 @@ func syncOf(groupID, member string, generation int32) *kmsg.SyncGroupRequest {
 	return req
 }
 
-// While the offsets partition lacks in-sync replicas, a join that makes a group, a leader's sync and a commit are
-// told that the coordinator is not available, and nothing of them is visible, then or after. A stable fetch that
-// waits for a write which is not replicated in time ends likewise, which the server tells as 16.
+// Below min ISR, group writes fail with COORDINATOR_NOT_AVAILABLE and never become visible. A stable fetch that waits
+// for an unreplicated write fails too.
 func TestG057_min_isr_is_lost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()

@@ -18,71 +18,71 @@ type Marker struct {
 	ProducerEpoch    int16
 	Commit           bool
 	CoordinatorEpoch int32
-	Version          int16 // of the transaction
+	Version          int16 // transaction version
 	Partitions       []kafka.TopicPartition
 }
 
-// A MarkerOutcome is what became of a marker in one partition.
+// A MarkerOutcome is the result of writing a marker to one partition.
 type MarkerOutcome int
 
-// MarkerRetry stands for all that may be different next time, MarkerWritten also for a partition that cannot hold
-// markers, and MarkerRefused for one that has heard of a newer owner of the transaction.
+// MarkerRetry is any retriable failure. MarkerWritten also covers partitions that cannot store markers. MarkerRejected
+// means that the marker was fenced by a newer epoch.
 const (
 	MarkerRetry MarkerOutcome = iota
 	MarkerWritten
 	MarkerRefused
 )
 
-// The pause before a marker is sent again, doubled each time.
+// Exponential backoff for marker retries.
 const (
 	markerPause    = 20 * time.Millisecond
 	maxMarkerPause = time.Second
 )
 
-// markersInRequest bounds what goes in one request to a broker.
+// markersInRequest limits the markers in one WriteTxnMarkers request.
 const markersInRequest = 1000
 
 type txnRunner = runner[*txn.Shard, *txn.Record]
 
-// markerTask is a marker on its way, for those of its partitions that have no answer yet.
+// markerTask is a marker and the partitions that have not acknowledged it yet.
 type markerTask struct {
 	owner      *txnRunner
-	load       int64 // which of the owner's loads
+	load       int64 // owner.loads when the task was created
 	marker     txn.Marker
 	partitions []kafka.TopicPartition
 	tries      int
-	at         time.Time // when it is to be sent again
+	at         time.Time // time of the next retry
 }
 
-// markerSender brings markers to the leaders of their partitions, until each has answered: one request at a time to
-// each other broker, with all that has come for it meanwhile. On this broker each transaction's are written by themselves,
-// so that a partition that is slow to replicate holds up only the transactions it is part of.
+// markerSender sends markers to partition leaders and retries until they are acknowledged. It batches markers into one
+// request at a time per remote broker. Local markers are written per transaction, so a slow partition delays only its
+// own transactions.
 //
-// Partitions that are no more are done. Markers of a shard that has
-// ended, or was loaded again, are dropped: the next coordinator sends them, in its epoch, or the same one does, anew.
+// Deleted partitions count as written. Markers of an unloaded or reloaded shard are dropped; the next load resends
+// them.
 type markerSender struct {
 	host  *host[*txn.Shard, *txn.Record]
 	self  int32 // this broker
 	write func(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome
 
-	mu     sync.Mutex
-	inbox  []*markerTask
-	hurry  bool // the metadata has changed: what waits may be sent now
-	wake   chan struct{}
-	end    context.CancelFunc
-	closed chan struct{}
+	mu       sync.Mutex
+	inbox    []*markerTask
+	retryNow bool // metadata changed: retry without backoff
+	wake     chan struct{}
+	end      context.CancelFunc
+	closed   chan struct{}
 
-	// what follows belongs to the goroutine
+	// The fields below are owned by the run goroutine.
 	queues  map[int32][]*markerTask // by leader
 	busy    map[int32]*markerRequest
 	waiting []*markerTask
 	results chan markerResult
 }
 
-// A markerRequest is under way to a broker.
+// A markerRequest is a request in flight to a broker.
 type markerRequest struct {
 	tasks  []*markerTask
-	giveUp context.CancelFunc
+	cancel context.CancelFunc
 }
 
 type markerResult struct {
@@ -106,7 +106,7 @@ func (m *markerSender) close() {
 	<-m.closed
 }
 
-// send takes markers from a shard's goroutine, and does not make it wait.
+// send queues markers without blocking the shard's goroutine.
 func (m *markerSender) send(owner *txnRunner, markers []txn.Marker) {
 	m.mu.Lock()
 	for _, marker := range markers {
@@ -116,10 +116,10 @@ func (m *markerSender) send(owner *txnRunner, markers []txn.Marker) {
 	m.signal()
 }
 
-// poke has what waits sent at once: a partition may have another leader, or be gone.
+// poke retries waiting markers immediately, after a metadata change.
 func (m *markerSender) poke() {
 	m.mu.Lock()
-	m.hurry = true
+	m.retryNow = true
 	m.mu.Unlock()
 	m.signal()
 }
@@ -160,15 +160,15 @@ func (m *markerSender) untilNext() time.Duration {
 	return wait
 }
 
-// dispatch gives what is new, and what has waited long enough, to the brokers.
+// dispatch sends new markers and those whose backoff has elapsed.
 func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 	m.mu.Lock()
-	ready, hurry := m.inbox, m.hurry
-	m.inbox, m.hurry = nil, false
+	ready, retryNow := m.inbox, m.retryNow
+	m.inbox, m.retryNow = nil, false
 	m.mu.Unlock()
 	now, later := m.host.now(), m.waiting[:0]
 	for _, t := range m.waiting {
-		if hurry || !t.at.After(now) {
+		if retryNow || !t.at.After(now) {
 			ready = append(ready, t)
 		} else {
 			later = append(later, t)
@@ -176,7 +176,7 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 	}
 	clear(m.waiting[len(later):])
 	m.waiting = later
-	if hurry {
+	if retryNow {
 		ready = append(ready, m.recall()...)
 	}
 	for _, t := range ready {
@@ -199,22 +199,22 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 	}
 }
 
-// request sends markers to a broker; its answer comes as a result.
+// request sends markers to a broker in the background and delivers the outcome to m.results.
 func (m *markerSender) request(ctx context.Context, requests *sync.WaitGroup, broker int32, tasks []*markerTask) *markerRequest {
-	wanted, giveUp := context.WithCancel(ctx)
+	wanted, cancel := context.WithCancel(ctx)
 	requests.Go(func() {
-		defer giveUp()
+		defer cancel()
 		r := markerResult{broker, tasks, m.write(wanted, broker, markersOf(tasks))}
 		select {
 		case m.results <- r:
 		case <-ctx.Done():
 		}
 	})
-	return &markerRequest{tasks, giveUp}
+	return &markerRequest{tasks, cancel}
 }
 
-// recall empties the queues after a change of the metadata, and gives up requests to brokers that lead none of their
-// partitions any more: one that is cut off would keep the transactions open until request.timeout.ms has passed.
+// recall empties the queues after a metadata change, and cancels requests to brokers that no longer lead any of their
+// partitions. An unreachable broker would otherwise delay the transactions for request.timeout.ms.
 func (m *markerSender) recall() (queued []*markerTask) {
 	for _, queue := range m.queues {
 		queued = append(queued, queue...)
@@ -224,7 +224,7 @@ func (m *markerSender) recall() (queued []*markerTask) {
 	for broker, r := range m.busy {
 		leads := func(tp kafka.TopicPartition) bool { leader, _ := leaderOf(image, tp); return leader == broker }
 		if !slices.ContainsFunc(r.tasks, func(t *markerTask) bool { return slices.ContainsFunc(t.partitions, leads) }) {
-			r.giveUp()
+			r.cancel()
 		}
 	}
 	return queued
@@ -248,7 +248,7 @@ func (m *markerSender) route(ctx context.Context, t *markerTask) {
 	}
 	image := m.host.image.Load()
 	if image == nil {
-		m.again(t, t.partitions)
+		m.retry(t, t.partitions)
 		return
 	}
 	byLeader := map[int32][]kafka.TopicPartition{}
@@ -264,11 +264,11 @@ func (m *markerSender) route(ctx context.Context, t *markerTask) {
 		}
 	}
 	if len(gone) > 0 {
-		m.host.logger.Info("partitions of a transaction are gone; it ends without them", "transactional_id", t.marker.ID, "producer_id", t.marker.ProducerID, "partitions", gone)
+		m.host.logger.Info("skipping transaction markers for deleted partitions", "transactionalId", t.marker.ID, "producerId", t.marker.ProducerID, "partitions", gone)
 		t.written(ctx, gone)
 	}
 	if len(leaderless) > 0 {
-		m.again(t, leaderless)
+		m.retry(t, leaderless)
 	}
 	for leader, partitions := range byLeader {
 		part := *t
@@ -285,8 +285,8 @@ func leaderOf(image *metadata.Image, tp kafka.TopicPartition) (leader int32, exi
 	return state.Leader, true
 }
 
-// again has a task sent later, for these of its partitions.
-func (m *markerSender) again(t *markerTask, partitions []kafka.TopicPartition) {
+// retry schedules another attempt for the given partitions of a task.
+func (m *markerSender) retry(t *markerTask, partitions []kafka.TopicPartition) {
 	part := *t
 	part.partitions = partitions
 	part.at = m.host.now().Add(backoff.After(t.tries, markerPause, maxMarkerPause))
@@ -294,12 +294,12 @@ func (m *markerSender) again(t *markerTask, partitions []kafka.TopicPartition) {
 	m.waiting = append(m.waiting, &part)
 }
 
-// settle takes the answer of a broker.
+// settle processes a broker's response.
 func (m *markerSender) settle(ctx context.Context, r markerResult) {
 	delete(m.busy, r.broker)
 	for i, t := range r.tasks {
 		var written, retry []kafka.TopicPartition
-		refused := false
+		rejected := false
 		for k, tp := range t.partitions {
 			outcome := MarkerRetry
 			if i < len(r.outcomes) && k < len(r.outcomes[i]) {
@@ -309,9 +309,9 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 			case MarkerWritten:
 				written = append(written, tp)
 			case MarkerRefused:
-				refused = true
-				m.host.logger.Warn("a partition refused the marker of a transaction: somebody newer owns it", "transactional_id", t.marker.ID,
-					"producer_id", t.marker.ProducerID, "producer_epoch", t.marker.ProducerEpoch, "coordinator_epoch", t.owner.epoch, "topic", tp.Topic, "partition", tp.Partition)
+				rejected = true
+				m.host.logger.Warn("transaction marker rejected: fenced by a newer epoch", "transactionalId", t.marker.ID,
+					"producerId", t.marker.ProducerID, "producerEpoch", t.marker.ProducerEpoch, "coordinatorEpoch", t.owner.epoch, "topic", tp.Topic, "partition", tp.Partition)
 			default:
 				retry = append(retry, tp)
 			}
@@ -319,15 +319,15 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 		if len(written) > 0 {
 			t.written(ctx, written)
 		}
-		if refused {
-			t.tell(ctx, func(r *txnRunner) { r.shard.MarkersRefused(t.marker) })
+		if rejected {
+			t.notify(ctx, func(r *txnRunner) { r.shard.MarkersRejected(t.marker) })
 		} else if len(retry) > 0 && !t.ended() {
-			m.again(t, retry)
+			m.retry(t, retry)
 		}
 	}
 }
 
-// ended says that the shard which the marker is of has ended, or been loaded again.
+// ended reports whether the marker's shard has been unloaded or reloaded.
 func (t *markerTask) ended() bool {
 	select {
 	case <-t.owner.done:
@@ -338,13 +338,13 @@ func (t *markerTask) ended() bool {
 }
 
 func (t *markerTask) written(ctx context.Context, partitions []kafka.TopicPartition) {
-	t.tell(ctx, func(r *txnRunner) { r.shard.MarkersWritten(r.now(), t.marker, partitions) })
+	t.notify(ctx, func(r *txnRunner) { r.shard.MarkersWritten(r.now(), t.marker, partitions) })
 }
 
-func (t *markerTask) tell(ctx context.Context, fn func(r *txnRunner)) {
+func (t *markerTask) notify(ctx context.Context, fn func(r *txnRunner)) {
 	_ = t.owner.enqueue(ctx, func(r *txnRunner) {
 		if r.loads.Load() == t.load {
 			fn(r)
 		}
-	}) // a shard that is not there takes its transactions up again by itself
+	}) // on error, the next load resumes the transaction
 }

@@ -15,13 +15,13 @@ type memoryPartition struct {
 	mu       sync.Mutex
 	batches  []record.Batch
 	end, hw  int64
-	held     bool  // the high watermark stays where it is until release
-	refuse   error // what the next appends answer
+	held     bool  // freezes the high watermark until release
+	reject   error // returned by subsequent appends
 	watchers map[int]func()
 	next     int
 	limit    int
 	slow     chan struct{} // unless nil, a scan waits for it
-	looks    int           // at the high watermark, since the last hold
+	looks    int           // HighWatermark calls since the last hold
 	guarded  bool          // transactions are to be verified
 	guards   int           // appends that came with a guard
 }
@@ -36,8 +36,8 @@ func (p *memoryPartition) Append(batch record.Batch, leaderEpoch int32, expected
 	if opts.Guard != nil {
 		p.guards++
 	}
-	if p.refuse != nil {
-		return p.refuse
+	if p.reject != nil {
+		return p.reject
 	}
 	if expectedEnd != p.end {
 		return errEndMoved
@@ -87,7 +87,7 @@ func (p *memoryPartition) release() {
 func (p *memoryPartition) fail(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.refuse = err
+	p.reject = err
 }
 
 func (p *memoryPartition) count() int {

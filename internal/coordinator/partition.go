@@ -4,32 +4,31 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Partition is one partition of an internal topic that this broker leads, as a
-// shard's runtime uses it. *replica.Partition stands behind it; tests put memory
-// in its place.
+// Partition is the log under a shard: a partition of an internal topic that this broker leads. Production wraps
+// *replica.Partition; tests use memory.
 type Partition interface {
 	// Append writes one batch as the leader of leaderEpoch, whose base offset must
 	// become expectedEnd. It returns once the batch is in the local log.
 	Append(batch record.Batch, leaderEpoch int32, expectedEnd int64, opts AppendOptions) error
-	// Guard begins the question whether a transaction of the producer holds offsets here, see replica.Partition's
-	// GuardTxnOffsets; nil when there is nothing to ask. v2 is for producers of transaction.version 2.
+	// Guard starts the verification of a transactional offset commit; see replica.Partition.GuardTxnOffsets. It returns
+	// nil if no verification is needed. v2 is set for transaction.version 2 producers.
 	Guard(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error)
 	// Scan calls fn with every batch from the log start to the log end, and
 	// returns that end.
 	Scan(fn func(record.Batch) error) (end int64, err error)
-	// HighWatermark is the present high watermark, and -1 once the leadership has ended.
+	// HighWatermark returns the high watermark, or -1 after leadership is lost.
 	HighWatermark() int64
 	// Watch calls wake, from any goroutine and without blocking it, whenever the
 	// high watermark may have moved or the leadership ended, until stop is called.
 	Watch(wake func()) (stop func())
-	// MaxBatchBytes is the largest batch the topic takes.
+	// MaxBatchBytes returns the topic's maximum batch size.
 	MaxBatchBytes() int
 }
 
-// TxnGuard is what Guard gives for Append, nil for none. It means something to the partition alone.
+// TxnGuard is an opaque verification token that Guard returns and Append checks.
 type TxnGuard any
 
-// AppendOptions are of batches of transactions.
+// AppendOptions holds the options of a transactional append.
 type AppendOptions struct {
 	Guard TxnGuard
 	TxnV2 bool // a marker of transaction.version 2

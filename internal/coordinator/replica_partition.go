@@ -12,7 +12,7 @@ import (
 // replicaPartition is a partition of an internal topic on this broker.
 type replicaPartition struct {
 	p     *replica.Partition
-	epoch int32 // in which its shard was elected
+	epoch int32 // leader epoch in which the shard was loaded
 }
 
 func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expectedEnd int64, opts AppendOptions) error {

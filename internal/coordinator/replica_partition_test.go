@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// newReplicas are those of broker 1. They fetch from nobody.
+// newReplicas returns a replica manager for broker 1 that does not fetch.
 func newReplicas(t *testing.T, fs vfs.FS) (*replica.Manager, *log.Dirs) {
 	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)
@@ -49,8 +49,8 @@ func offsetsLedBy(t *testing.T, leader, epoch int32) *metadata.Image {
 	return delta.Apply(1, 0)
 }
 
-// Replicas take their roles before coordinators hear of them. A high watermark that has passed the next leader's records
-// by then says nothing of those that the shard had written at the same offsets (P9).
+// A replica becomes a follower before its shard is unloaded. Its high watermark then covers the new leader's records
+// and must not commit the shard's own (P9).
 func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		replicas, dirs := newReplicas(t, vfs.NewMem())
@@ -63,7 +63,7 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 		answered := make(chan error, 1)
 		go func() {
 			req := commitOf("g", 0, 5, 3)
-			req.Topics[0].Topic = kafka.GroupTopic // the only one there is
+			req.Topics[0].Topic = kafka.GroupTopic // the only topic in the image
 			reply, err := r.OffsetCommit(t.Context(), req)
 			if err == nil {
 				err = commitError(reply)
@@ -96,7 +96,7 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 	})
 }
 
-// A log that a full disk had no room for is opened later, without an election: its shard must not wait for one.
+// A shard is loaded without a new election when its log is created late, after a full disk.
 func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fault := vfs.NewFault(vfs.NewMem())
@@ -111,7 +111,7 @@ func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
 			t.Fatalf("on a full disk: %v", err)
 		}
 		fault.Clear()
-		<-time.After(2 * time.Second) // of the bubble's clock: the replicas try again
+		<-time.After(2 * time.Second) // virtual time, for the replica manager's retry
 		synctest.Wait()
 		if _, err := replicas.Partition(kafka.GroupTopic, 0); err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// Options of a Runtime.
+// Options configures a Runtime.
 type Options struct {
 	Config        group.Config
 	CommitTimeout time.Duration // offsets.commit.timeout.ms; zero: 5 s
@@ -23,16 +23,17 @@ type Options struct {
 	Now           func() time.Time // nil: time.Now
 }
 
-// Runtime is this broker's group coordinator: the shards of those partitions of
-// __consumer_offsets that it leads. All methods may be called concurrently. A
-// request's method returns when its reply may leave; a request whose ctx ends
-// first gets no reply, and what it began goes on.
+// Runtime is this broker's group coordinator. It is safe for concurrent use.
+//
+// Request methods block until the reply may be sent. They return ErrLoading, shard.ErrNotCoordinator,
+// shard.ErrCoordinatorNotAvailable or ctx's error; group errors are in the reply. A cancelled request may still take
+// effect.
 type Runtime struct {
 	*host[*group.Shard, group.Record]
 	config group.Config
 }
 
-// New makes a runtime without shards.
+// New returns a Runtime with no shards loaded.
 func New(opts Options) *Runtime {
 	if opts.CommitTimeout == 0 {
 		opts.CommitTimeout = 5 * time.Second
@@ -61,11 +62,8 @@ func decodeGroupRecord(key, value []byte) (rec group.Record, known bool, err err
 	return rec, true, err
 }
 
-// Apply follows the cluster metadata after replicas has taken it over: it loads the
-// shards of partitions that this broker leads now, unloads those it leads no
-// longer, and removes offsets of deleted topics. delta is what led to img; nil
-// makes it compare img with the image applied before. It is called from one
-// goroutine.
+// Apply loads and unloads shards to match img, and removes the offsets of deleted topics. It must be called from one
+// goroutine, after replicas has applied img. With a nil delta it compares img with the previous image.
 func (r *Runtime) Apply(brokerID int32, replicas *replica.Manager, img *metadata.Image, delta *metadata.Delta) {
 	before := r.apply(brokerID, replicas, img, delta)
 	if deleted := deletedTopics(before, img, delta); len(deleted) > 0 {
@@ -91,8 +89,8 @@ func deletedTopics(before, after *metadata.Image, delta *metadata.Delta) []group
 	return deleted
 }
 
-// storedTopics are the topics that a log holds offsets of, with the ids that the
-// offsets were stored under; an id of zero is one that was not known.
+// storedTopics maps each topic with committed offsets to the topic ids that they were stored with. A zero id is
+// unknown.
 type storedTopics map[string][][16]byte
 
 func (t storedTopics) add(topic string, id [16]byte) {
@@ -101,8 +99,8 @@ func (t storedTopics) add(topic string, id [16]byte) {
 	}
 }
 
-// watchLoad finds, while a shard loads, the topics that it holds offsets of. From the end of the load on deletions
-// of topics are told; those that came earlier show in the metadata.
+// watchLoad collects the topics with offsets during a load, and then removes the offsets of those that were deleted
+// while the shard was not loaded.
 func (r *Runtime) watchLoad() (seen func(group.Record), loaded func(*group.Shard) group.Effects) {
 	stored := storedTopics{}
 	return func(rec group.Record) {
@@ -117,18 +115,15 @@ func (r *Runtime) watchLoad() (seen func(group.Record), loaded func(*group.Shard
 		}
 }
 
-// TopicsDeleted removes every group's offsets of topics that are gone. A shard that
-// is loading is passed over: it asks itself which topics are gone once it has loaded.
+// TopicsDeleted removes all groups' offsets for deleted topics. Loading shards are skipped; see watchLoad.
 func (r *Runtime) TopicsDeleted(ctx context.Context, topics []group.DeletedTopic) {
 	for _, one := range r.all() {
-		_ = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) { r.absorb(r.shard.TopicsDeleted(topics)) })
+		_ = one.enqueue(ctx, func(r *runner[*group.Shard, group.Record]) { r.applyEffects(r.shard.TopicsDeleted(topics)) })
 	}
 }
 
-// gone are those of the topics whose offsets were stored before they were deleted:
-// while no shard was there to be told. Every offset in a log was committed for a topic
-// that its leader knew, so before this broker was elected by the same metadata: what
-// the image of the election does not have is not younger, but deleted.
+// gone returns the stored topics that have been deleted. Every offset was committed for a topic that existed before
+// this broker's election, so a topic missing from the image cannot be a newer one.
 func (r *Runtime) gone(stored storedTopics) []group.DeletedTopic {
 	image := r.image.Load()
 	if image == nil {
@@ -146,49 +141,49 @@ func (r *Runtime) gone(stored storedTopics) []group.DeletedTopic {
 	return deleted
 }
 
-// JoinGroup answers one JoinGroup; it may wait for a whole rebalance. parked is called when it begins to wait:
-// nothing is kept of the request by then.
+// JoinGroup handles a JoinGroup request and may block for a whole rebalance. parked is called when it starts waiting,
+// after which req is no longer used.
 func (r *Runtime) JoinGroup(ctx context.Context, client group.RequestContext, req *kmsg.JoinGroupRequest, parked func()) (*group.JoinReply, error) {
 	if err := r.config.ValidateJoin(req); err != nil && !r.isClosed() {
 		return &group.JoinReply{Err: err, Generation: -1, MemberID: req.MemberID}, nil
 	}
-	return askAndPark[*group.JoinReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return callAndPark[*group.JoinReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.JoinGroup(now, to, client, req)
 	})
 }
 
-// SyncGroup answers one SyncGroup; it may wait for the leader's. parked is called as by JoinGroup.
+// SyncGroup handles a SyncGroup request and may block until the leader syncs. See JoinGroup for parked.
 func (r *Runtime) SyncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, parked func()) (*group.SyncReply, error) {
-	return askAndPark[*group.SyncReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return callAndPark[*group.SyncReply](ctx, r.host, req.Group, parked, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.SyncGroup(now, to, req)
 	})
 }
 
-// Heartbeat answers one Heartbeat.
+// Heartbeat handles a classic Heartbeat request.
 func (r *Runtime) Heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest) (*group.HeartbeatReply, error) {
-	return ask[*group.HeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.HeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.Heartbeat(now, to, req)
 	})
 }
 
-// LeaveGroup answers one LeaveGroup.
+// LeaveGroup handles a LeaveGroup request.
 func (r *Runtime) LeaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest) (*group.LeaveReply, error) {
-	return ask[*group.LeaveReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.LeaveReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.LeaveGroup(now, to, req)
 	})
 }
 
-// ConsumerGroupHeartbeat answers one ConsumerGroupHeartbeat.
+// ConsumerGroupHeartbeat handles a ConsumerGroupHeartbeat request (KIP-848).
 func (r *Runtime) ConsumerGroupHeartbeat(ctx context.Context, client group.RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest) (*group.ConsumerHeartbeatReply, error) {
-	if err := r.config.ValidateConsumerHeartbeat(req); err != nil && !r.isClosed() { // "not available" comes first
+	if err := r.config.ValidateConsumerHeartbeat(req); err != nil && !r.isClosed() { // COORDINATOR_NOT_AVAILABLE takes precedence
 		return &group.ConsumerHeartbeatReply{Err: err}, nil
 	}
-	return ask[*group.ConsumerHeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.ConsumerHeartbeatReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.ConsumerGroupHeartbeat(now, to, client, req)
 	})
 }
 
-// DescribeConsumerGroup shows one group of the consumer protocol.
+// DescribeConsumerGroup describes one KIP-848 group.
 func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (group.DescribedConsumerGroup, error) {
 	one, err := r.shardOf(groupID)
 	if err != nil {
@@ -199,18 +194,18 @@ func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (gr
 	})
 }
 
-// OffsetCommit answers one OffsetCommit, once what it stores is committed.
+// OffsetCommit stores offsets and returns once they are replicated.
 func (r *Runtime) OffsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest) (*group.CommitReply, error) {
-	return ask[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.CommitReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.OffsetCommit(now, to, req)
 	})
 }
 
-// OffsetFetch reads committed offsets of one group. With stable it waits for
-// commits that are under way, and tells of open transactions.
+// OffsetFetch returns a group's committed offsets. With stable, it waits for commits in flight and reports offsets that
+// are pending in a transaction as unstable (KIP-447).
 func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stable bool) (*group.FetchReply, error) {
 	if stable {
-		return ask[*group.FetchReply](ctx, r.host, req.Group, func(s *group.Shard, _ time.Time, to group.ReplyTo) group.Effects {
+		return call[*group.FetchReply](ctx, r.host, req.Group, func(s *group.Shard, _ time.Time, to group.ReplyTo) group.Effects {
 			return s.FetchStable(to, req)
 		})
 	}
@@ -221,14 +216,14 @@ func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stabl
 	return read(ctx, one, func(s *group.Shard, _ time.Time) *group.FetchReply { return s.FetchCommitted(req) })
 }
 
-// OffsetDelete answers one OffsetDelete.
+// OffsetDelete handles an OffsetDelete request (KIP-496).
 func (r *Runtime) OffsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest) (*group.OffsetDeleteReply, error) {
-	return ask[*group.OffsetDeleteReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.OffsetDeleteReply](ctx, r.host, req.Group, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.OffsetDelete(now, to, req)
 	})
 }
 
-// DescribeGroup shows one group.
+// DescribeGroup describes one classic group.
 func (r *Runtime) DescribeGroup(ctx context.Context, groupID string) (group.DescribedGroup, error) {
 	one, err := r.shardOf(groupID)
 	if err != nil {
@@ -237,8 +232,8 @@ func (r *Runtime) DescribeGroup(ctx context.Context, groupID string) (group.Desc
 	return read(ctx, one, func(s *group.Shard, now time.Time) group.DescribedGroup { return s.DescribeGroup(now, groupID) })
 }
 
-// ListGroups lists the groups of every shard here. A shard that is just leaving
-// counts as empty; one that is loading is an error, since the list would be short.
+// ListGroups lists the groups of all shards. It skips unloading shards, and returns ErrLoading rather than an
+// incomplete list.
 func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]group.ListedGroup, error) {
 	if r.isClosed() {
 		return nil, group.ErrCoordinatorNotAvailable
@@ -257,7 +252,7 @@ func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]gro
 	return listed, nil
 }
 
-// Stats counts what the shards here hold; those that load or leave are left out.
+// Stats returns the summed statistics of the active shards, and their number.
 func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 	sum.Groups = map[string]int{}
 	for _, one := range r.all() {
@@ -277,7 +272,7 @@ func (r *Runtime) Stats(ctx context.Context) (sum group.Stats, loaded int) {
 
 // DeleteGroup deletes one group.
 func (r *Runtime) DeleteGroup(ctx context.Context, groupID string) (*group.DeleteReply, error) {
-	return ask[*group.DeleteReply](ctx, r.host, groupID, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
+	return call[*group.DeleteReply](ctx, r.host, groupID, func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 		return s.DeleteGroup(now, to, groupID)
 	})
 }

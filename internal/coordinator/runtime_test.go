@@ -50,8 +50,7 @@ func fetchOf(groupID string) group.FetchRequest { return group.FetchRequest{Grou
 
 func commitError(reply *group.CommitReply) error { return reply.Topics[0].Partitions[0].Err }
 
-// A commit is answered when the high watermark has passed it and not before, and
-// reads do not see it earlier.
+// A commit is neither acknowledged nor visible before the high watermark passes it.
 func TestRepliesWaitForTheHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -87,10 +86,8 @@ func TestRepliesWaitForTheHighWatermark(t *testing.T) {
 	})
 }
 
-// What is queued while an event is handled shares its batch: 100 commits that
-// wait together are one append, and all replies come after it.
+// 100 queued commits share one append, and all replies follow it.
 func TestG058_queued_commits_share_a_batch(t *testing.T) {
-	// With adaptive linger, 100 queued commits become one batch, and replies leave after its commit.
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
@@ -119,8 +116,7 @@ func TestG058_queued_commits_share_a_batch(t *testing.T) {
 	})
 }
 
-// A failed append takes the shard back: the client is told a retriable error, the
-// offset is not there, and the next commit gets the same log offset.
+// A failed append rolls the shard back and returns a retriable error; the next commit reuses the log offset.
 func TestFailedAppendReverts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -146,9 +142,8 @@ func TestFailedAppendReverts(t *testing.T) {
 	})
 }
 
-// A commit that is not replicated in time is answered "coordinator not available"
-// after offsets.commit.timeout.ms; its record may still commit later, and until then
-// costs nothing.
+// An unreplicated commit fails with COORDINATOR_NOT_AVAILABLE after offsets.commit.timeout.ms. Its record may commit
+// later, and the shard stays idle meanwhile.
 func TestUnreplicatedCommitTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -171,8 +166,7 @@ func TestUnreplicatedCommitTimesOut(t *testing.T) {
 	})
 }
 
-// When the log's end is not where the shard left it, somebody else has led
-// meanwhile: what waits is told "not coordinator" and the shard is read again.
+// An unexpected log end offset fails waiting requests with NOT_COORDINATOR and reloads the shard.
 func TestMovedEndReloads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -213,8 +207,7 @@ func waitActive(t *testing.T, r *Runtime) *Runtime {
 	return r
 }
 
-// Losing the leadership answers everything that waits, also a parked join; the
-// same or an older epoch changes nothing; a higher one loads again.
+// Losing leadership completes all waiting requests, including joins. Only a higher leader epoch reloads the shard.
 func TestResignAndElect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -271,7 +264,7 @@ func TestPartitionForIsJavasHash(t *testing.T) {
 }
 
 func TestG056_loading(t *testing.T) {
-	// While a shard loads, every request of its groups is told so, never "no such group" or "no offset"; a list would be short and is refused too.
+	// While a shard loads, its requests and ListGroups fail with ErrLoading instead of returning empty results.
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		p.slow = make(chan struct{})
@@ -311,8 +304,7 @@ func TestG056_loading(t *testing.T) {
 	})
 }
 
-// A write that may be split goes into as many batches as it needs; one that may not is
-// refused whole when no batch holds it, and leaves nothing behind.
+// A splittable write spans batches; an atomic write above the batch limit is rejected without side effects.
 func TestWritesLargerThanABatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -350,8 +342,8 @@ func TestWritesLargerThanABatch(t *testing.T) {
 	})
 }
 
-// A coordinator that has just been elected does not answer before its partition's high watermark has passed what it loaded:
-// what a read shows as committed never goes back behind what the coordinator before has shown.
+// A new coordinator serves no request until the high watermark covers its loaded records, so committed offsets never go
+// backwards.
 func TestB128_a_new_coordinator_never_reads_behind_the_old(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()

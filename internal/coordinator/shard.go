@@ -15,44 +15,44 @@ import (
 )
 
 const (
-	queueLength = 1024 // events that may wait for one shard; more wait with their senders
+	queueLength = 1024 // queued events per shard; further senders block
 
 )
 
 // runner owns one shard and the goroutine that drives it.
 type runner[S machine[R], R any] struct {
 	*kind[S, R]
-	id        int32 // of the partition
+	id        int32 // partition number
 	partition Partition
 	epoch     int32 // leader epoch under which the shard was loaded
 	deliver   func(shard.ReplyTo, shard.Response)
 	logger    *slog.Logger
-	notes     *slog.Logger // without the shard's own topic and partition: notes name others
+	notes     *slog.Logger // for ledger events, which name their own topic and partition
 	now       func() time.Time
 
-	slots   chan struct{} // of shards that may load at once; shared
-	workers chan struct{} // of jobs that may run at once; shared
-	counts  *counts       // shared
-	// events are things that happen to the shard: requests, changes of the metadata. They run on the shard's goroutine.
+	slots   chan struct{} // host.slots
+	workers chan struct{} // host.workers
+	counts  *counts       // host.counts
+	// events carries requests and metadata changes, which run on the shard's goroutine.
 	events chan func(*runner[S, R])
 	wake   chan struct{}  // the high watermark may have moved
-	jobs   sync.WaitGroup // what runs beside the shard
+	jobs   sync.WaitGroup // background jobs
 	cancel context.CancelFunc
-	life   context.Context // ends when the shard is to end
-	done   chan struct{}   // closed when the goroutine has ended: nothing is answered any more
+	life   context.Context // cancelled to stop the runner
+	done   chan struct{}   // closed when the goroutine has exited
 
-	loads atomic.Int64 // how often the shard was loaded
+	loads atomic.Int64 // number of loads started
 
 	mu     sync.Mutex
 	status status
 
-	// what follows belongs to the goroutine
+	// The fields below are owned by the run goroutine.
 	shard    S
-	present  bool     // there is a shard, perhaps not yet loaded
-	end      int64    // where the next record goes
-	batch    *pending // being filled, nil when there is none
+	present  bool     // shard is set, but may still be loading
+	end      int64    // offset of the next record
+	batch    *pending // open batch, or nil
 	inFlight []*pending
-	moved    error // the log's end was not where it should be: load again
+	moved    error // set when the shard must be reloaded; see errEndMoved
 }
 
 type status int
@@ -63,7 +63,7 @@ const (
 	stopped // failed to load, or the leadership has ended
 )
 
-// pending is a batch and the operations that are in it.
+// pending is an uncommitted batch and the operations that wait for it.
 type pending struct {
 	builder *record.Builder
 	base    int64
@@ -73,14 +73,14 @@ type pending struct {
 	expires time.Time
 	txn     bool
 	opts    AppendOptions
-	written chan<- error // of a marker, which is in no batch; has room for the outcome
+	written chan<- error // buffered; receives the result of a marker
 }
 
-// waits says whether somebody waits for the batch to be committed.
+// waits reports whether any operation waits for the batch to commit.
 func (b *pending) waits() bool { return len(b.replies)+len(b.writes) > 0 || b.written != nil }
 
-// tell says what became of a marker.
-func (b *pending) tell(err error) {
+// notify delivers the result of a marker, at most once.
+func (b *pending) notify(err error) {
 	if b.written != nil {
 		b.written <- err
 		b.written = nil
@@ -99,8 +99,7 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 	return one
 }
 
-// enqueue hands an event to the shard. The error is what the caller's client is to
-// be told: ErrLoading, shard.ErrNotCoordinator, or ctx's.
+// enqueue queues an event for the shard. It returns ErrLoading, shard.ErrNotCoordinator or ctx's error.
 func (r *runner[S, R]) enqueue(ctx context.Context, e func(*runner[S, R])) error {
 	if err := r.unavailable(); err != nil {
 		return err
@@ -133,8 +132,7 @@ func (r *runner[S, R]) setStatus(s status) {
 	r.status = s
 }
 
-// stop ends the shard: what waits is answered "not coordinator". It returns when
-// the goroutine has ended.
+// stop unloads the shard, fails waiting requests with ErrNotCoordinator, and waits for the goroutine.
 func (r *runner[S, R]) stop() {
 	r.cancel()
 	<-r.done
@@ -164,28 +162,27 @@ func (r *runner[S, R]) run(ctx context.Context) {
 		loaded, err := r.load(ctx)
 		if err != nil {
 			if ctx.Err() == nil {
-				r.logger.Error("coordinator shard cannot be loaded; what lives on it is unavailable until the next leader epoch", "leader_epoch", r.epoch, "cause", err)
+				r.logger.Error("coordinator partition failed to load; it is unavailable until the next leader epoch", "leaderEpoch", r.epoch, "cause", err)
 			}
-			return // what is still queued finds the shard ended
+			return // queued requests fail when r.done is closed
 		}
 		if !r.replicated(ctx) {
 			return
 		}
 		r.setStatus(active)
 		if loaded != nil {
-			r.absorb(loaded(r.shard))
+			r.applyEffects(loaded(r.shard))
 		}
 		cause := r.loop(ctx)
 		r.setStatus(loading)
 		r.unload(cause)
 		if ctx.Err() == nil {
-			r.logger.Warn("coordinator shard is loaded again", "leader_epoch", r.epoch, "cause", cause)
+			r.logger.Warn("reloading coordinator partition", "leaderEpoch", r.epoch, "cause", cause)
 		}
 	}
 }
 
-// load replays the whole partition, and returns what its kind wants to do once the shard is active, or nil.
-// Reads stay at the high watermark as it rises.
+// load replays the whole partition. It returns the callback to run when the shard becomes active, or nil.
 func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R], err error) {
 	r.loads.Add(1)
 	select {
@@ -221,20 +218,20 @@ func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R
 	}
 	r.end = end
 	r.shard.Committed(min(r.partition.HighWatermark(), r.end))
-	r.absorb(r.shard.Loaded(r.now()))
+	r.applyEffects(r.shard.Loaded(r.now()))
 	r.counts.loads.Add(1)
 	r.counts.loadTime.Add(int64(r.now().Sub(start)))
 	level := slog.LevelInfo
 	if records == 0 {
-		level = slog.LevelDebug // a fresh topic has fifty of these
+		level = slog.LevelDebug // a new topic has 50 empty partitions
 	}
-	r.logger.Log(ctx, level, "coordinator shard loaded", "leader_epoch", r.epoch, "records", records, "end_offset", end, "took", r.now().Sub(start))
+	r.logger.Log(ctx, level, "coordinator partition loaded", "leaderEpoch", r.epoch, "records", records, "endOffset", end, "took", r.now().Sub(start))
 	return loaded, nil
 }
 
-// replicated waits until the high watermark has passed all that was loaded. A leader that was just elected knows it only
-// once its followers have fetched: until then a read of what counts as committed could go back behind one that the leader
-// before has answered. It reports false when the leadership ends.
+// replicated waits until the high watermark covers all loaded records, and returns false if leadership ends first. A
+// new leader's high watermark lags until its followers fetch, so an earlier read could return older offsets than the
+// previous leader did.
 func (r *runner[S, R]) replicated(ctx context.Context) bool {
 	for r.partition.HighWatermark() < r.end {
 		select {
@@ -247,8 +244,7 @@ func (r *runner[S, R]) replicated(ctx context.Context) bool {
 	return true
 }
 
-// replayBatch applies one batch of the log: records of a type that is not known
-// here are passed over, any that cannot be read fails the load.
+// replayBatch applies one batch. It skips unknown record types and fails on a corrupt record.
 func (r *runner[S, R]) replayBatch(b record.Batch, seen func(R)) (records int, err error) {
 	producer := int64(-1)
 	if b.IsTransactional() {
@@ -279,14 +275,13 @@ func (r *runner[S, R]) replayBatch(b record.Batch, seen func(R)) (records int, e
 	return records, it.Err()
 }
 
-// loop runs events until ctx ends. After each it takes what else is queued into
-// the same batch, then appends it.
+// loop runs events until ctx ends or the shard must be reloaded. Events that are queued together share one batch.
 func (r *runner[S, R]) loop(ctx context.Context) (cause error) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
 		r.settle()
-		if r.moved == nil { // else what was replayed since is in no log, though the high watermark may be above it
+		if r.moved == nil { // otherwise the replayed records are not in the log and must not commit
 			r.commit()
 		}
 		if r.moved != nil {
@@ -307,8 +302,7 @@ func (r *runner[S, R]) loop(ctx context.Context) (cause error) {
 	}
 }
 
-// tick runs the clocks that have run out. A shard stops at each that writes, so
-// that the next one sees its records.
+// tick runs all expired timers. Tick returns after each timer that writes, so the next one sees its records.
 func (r *runner[S, R]) tick() {
 	r.prepare()
 	now := r.now()
@@ -317,11 +311,11 @@ func (r *runner[S, R]) tick() {
 		if !ok || at.After(now) {
 			return
 		}
-		r.absorb(r.shard.Tick(now))
+		r.applyEffects(r.shard.Tick(now))
 	}
 }
 
-// drain handles what is queued right now, so that it shares a batch.
+// drain handles the events that are already queued, so that they share a batch.
 func (r *runner[S, R]) drain() {
 	for range len(r.events) {
 		select {
@@ -338,14 +332,14 @@ func (r *runner[S, R]) handle(e func(*runner[S, R])) {
 	e(r)
 }
 
-// prepare tells the shard what its kind knows of the cluster.
+// prepare gives the shard the latest cluster metadata.
 func (r *runner[S, R]) prepare() {
 	if r.before != nil {
 		r.before(r.shard)
 	}
 }
 
-// arm sets the timer to the next thing that happens by itself.
+// arm sets the timer to the next shard deadline or write timeout.
 func (r *runner[S, R]) arm(timer *time.Timer) {
 	next, ok := r.shard.NextDeadline()
 	for _, b := range r.inFlight { // oldest first
@@ -363,14 +357,14 @@ func (r *runner[S, R]) arm(timer *time.Timer) {
 	timer.Reset(wait)
 }
 
-// absorb takes the effects of one event: records into the batch and into the
-// shard, replies to their callers now or with the batch.
-func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
+// applyEffects adds an event's records to the batch and replays them. It sends replies at once, or attaches them to the
+// batch that they must wait for.
+func (r *runner[S, R]) applyEffects(fx shard.Effects[R]) {
 	for _, note := range fx.Notes {
 		ledger.Record(r.notes, note)
 	}
-	if fx.Beside != nil {
-		r.beside(fx.Beside) // also when the write fails: the shard waits for the outcome
+	if fx.Background != nil {
+		r.runInBackground(fx.Background) // even if the write fails: the shard expects a result
 	}
 	var holder *pending
 	if len(fx.Records) > 0 {
@@ -395,17 +389,17 @@ func (r *runner[S, R]) absorb(fx shard.Effects[R]) {
 		if holder != nil {
 			holder.writes = append(holder.writes, fx.Write)
 		} else {
-			r.absorb(r.shard.Finish(r.now(), fx.Write, nil))
+			r.applyEffects(r.shard.Finish(r.now(), fx.Write, nil))
 		}
 	}
 	if r.batch != nil && r.batch.txn {
-		// The log may refuse it for its producer's sake: the next request must not be told that it is fenced.
-		_ = r.flush() // whoever wrote has been told
+		// Flush a transactional batch by itself, so that a fenced producer cannot fail other requests.
+		_ = r.flush() // flush fails the affected requests itself
 	}
 }
 
-// beside does work that takes long on a goroutine of its own. The shard takes the outcome as an event.
-func (r *runner[S, R]) beside(work func(context.Context) any) {
+// runInBackground runs work on its own goroutine and delivers the result to the shard as an event.
+func (r *runner[S, R]) runInBackground(work func(context.Context) any) {
 	r.jobs.Go(func() {
 		select {
 		case r.workers <- struct{}{}:
@@ -415,12 +409,12 @@ func (r *runner[S, R]) beside(work func(context.Context) any) {
 		ctx, cancel := context.WithTimeout(r.life, jobTimeout)
 		outcome := work(ctx)
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			r.logger.Warn("regular expressions of a group take too long to resolve; they keep the topics they had", "limit", jobTimeout)
+			r.logger.Warn("resolving a group's regular expressions timed out; keeping the previous topics", "limit", jobTimeout)
 		}
 		cancel()
 		<-r.workers
 		select {
-		case r.events <- func(r *runner[S, R]) { r.absorb(r.outcome(r.shard, r.now(), outcome)) }:
+		case r.events <- func(r *runner[S, R]) { r.applyEffects(r.outcome(r.shard, r.now(), outcome)) }:
 		case <-r.life.Done():
 		}
 	})
@@ -431,10 +425,9 @@ type encoded[R any] struct {
 	key, value []byte
 }
 
-// write puts records into the batch, beginning a new one where they do not fit.
-// Records that must stand together and fit in no batch are refused whole. An error
-// means that none of the records that must stand together were replayed: they were
-// worked out on a state that does not hold any more when an earlier batch failed.
+// write adds records to the open batch, flushing it when full. Atomic records that exceed the batch limit are rejected.
+// On error, no record of an atomic write has been replayed: if an earlier batch failed, they were computed from
+// reverted state.
 func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 	all := make([]encoded[R], len(fx.Records))
 	size := 0
@@ -488,8 +481,8 @@ func (r *runner[S, R]) begin(fx shard.Effects[R]) {
 	r.batch = &pending{builder: record.NewBuilder(opts), base: r.end, last: r.end - 1, expires: r.now().Add(r.timeout), txn: fx.HasProducer, opts: AppendOptions{Guard: fx.Guard}}
 }
 
-// flush appends the batch. When that fails, the shard goes back to where it was
-// before the batch, and each operation in it is told why.
+// flush appends the open batch. On failure it rolls the shard back to the batch's base offset and fails the batch's
+// operations.
 func (r *runner[S, R]) flush() error {
 	b := r.batch
 	if b == nil {
@@ -504,7 +497,7 @@ func (r *runner[S, R]) flush() error {
 		return nil
 	}
 	r.counts.failed.Add(1)
-	r.logger.Warn("coordinator records were not written", "leader_epoch", r.epoch, "base_offset", b.base, "records", b.last-b.base+1, "cause", err)
+	r.logger.Warn("failed to append coordinator records", "leaderEpoch", r.epoch, "baseOffset", b.base, "records", b.last-b.base+1, "cause", err)
 	r.shard.Revert(b.base)
 	r.end = b.base
 	if errors.Is(err, errEndMoved) {
@@ -514,31 +507,30 @@ func (r *runner[S, R]) flush() error {
 	return err
 }
 
-// settle flushes until nothing is left to write: what an outcome leads to may
-// write again.
+// settle flushes until no batch is open, because handling a failure can write new records.
 func (r *runner[S, R]) settle() {
 	for r.batch != nil && r.moved == nil {
-		_ = r.flush() // whoever wrote has been told
+		_ = r.flush() // flush fails the affected requests itself
 	}
 }
 
 func (r *runner[S, R]) fail(replies []shard.Reply, writes []shard.WriteID, err error) {
-	told := writeError(err)
+	clientErr := writeError(err)
 	for _, reply := range replies {
 		response := reply.Response
 		if reply.AfterCommit {
-			response = response.Failed(told)
+			response = response.Failed(clientErr)
 		}
 		r.deliver(reply.To, response)
 	}
 	for _, write := range writes {
 		if write != 0 {
-			r.absorb(r.shard.Finish(r.now(), write, told))
+			r.applyEffects(r.shard.Finish(r.now(), write, clientErr))
 		}
 	}
 }
 
-// commit lets leave what the high watermark has passed.
+// commit completes the batches that the high watermark has passed.
 func (r *runner[S, R]) commit() {
 	if r.after != nil {
 		defer r.after(r)
@@ -551,12 +543,12 @@ func (r *runner[S, R]) commit() {
 		}
 		b := r.inFlight[0]
 		r.inFlight = r.inFlight[1:]
-		b.tell(nil)
+		b.notify(nil)
 		for _, reply := range b.replies {
 			r.deliver(reply.To, reply.Response)
 		}
 		for _, write := range b.writes {
-			r.absorb(r.shard.Finish(r.now(), write, nil))
+			r.applyEffects(r.shard.Finish(r.now(), write, nil))
 		}
 		if r.settle(); r.moved != nil {
 			return
@@ -564,8 +556,7 @@ func (r *runner[S, R]) commit() {
 	}
 }
 
-// expire gives up waiting for batches that were not replicated in time. Their
-// records stay and may commit later.
+// expire fails the operations of batches that were not replicated in time. Their records may still commit later.
 func (r *runner[S, R]) expire() {
 	for _, b := range r.inFlight {
 		if !b.waits() || b.expires.After(r.now()) {
@@ -574,22 +565,21 @@ func (r *runner[S, R]) expire() {
 		replies, writes := b.replies, b.writes
 		b.replies, b.writes = nil, nil
 		r.counts.failed.Add(1)
-		b.tell(shard.ErrCoordinatorNotAvailable)
+		b.notify(shard.ErrCoordinatorNotAvailable)
 		r.fail(replies, writes, context.DeadlineExceeded)
 	}
 }
 
-// unload answers everything that waits, then ends the shard. Events still in the
-// queue are dropped: whoever sent them sees that the shard stopped.
+// unload fails all waiting operations and unloads the shard. It does not drain the event queue.
 func (r *runner[S, R]) unload(cause error) {
-	told := writeError(cause)
+	clientErr := writeError(cause)
 	if r.batch != nil {
 		r.inFlight = append(r.inFlight, r.batch)
 	}
 	for _, b := range r.inFlight {
-		b.tell(told)
+		b.notify(clientErr)
 		for _, reply := range b.replies {
-			r.deliver(reply.To, reply.Response.Failed(told))
+			r.deliver(reply.To, reply.Response.Failed(clientErr))
 		}
 	}
 	for _, reply := range r.shard.Unload().Replies {

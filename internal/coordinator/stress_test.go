@@ -20,8 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// truncate cuts what is above the high watermark, as a leader elsewhere may have
-// it done before this broker leads again.
+// truncate removes records above the high watermark, as following another leader would.
 func (p *memoryPartition) truncate(rng *rand.Rand) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -49,15 +48,14 @@ func (p *memoryPartition) stranger(t *testing.T, offset int64) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.refuse == nil {
+	if p.reject == nil {
 		p.appendLocked(b.Bytes(), 1)
 	}
 }
 
-// Under failing appends, a high watermark that stands still, leaders that come and
-// go and logs that are cut above the high watermark, every request is answered once,
-// with an error that clients know, and what was acknowledged is there after a load.
-func TestEveryRequestIsAnsweredAndAcknowledgedOffsetsStay(t *testing.T) {
+// Under failed appends, stalled replication, elections and truncation, every request gets one response with a known
+// error, and acknowledged offsets survive a reload.
+func TestEveryRequestCompletesAndAcknowledgedOffsetsStay(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { stress(t, seed) }) })
 	}
@@ -81,7 +79,7 @@ func stress(t *testing.T, seed uint64) {
 		}
 	}
 	var clients sync.WaitGroup
-	// Each commit is to a partition of its own, so that a later one does not hide that it is gone.
+	// Each commit uses its own partition, so that a later commit cannot hide a lost one.
 	acknowledged := make([][]int32, 16)
 	for i := range acknowledged {
 		wait := rand.New(rand.NewPCG(seed, uint64(100+i)))
@@ -224,9 +222,8 @@ func stay(ctx context.Context, r *Runtime, groupID string, joined *group.JoinRep
 	return err
 }
 
-// Offsets of a topic that was deleted while no shard was there to be told are gone
-// once the shard has loaded; those of a topic that lives on stay, and so do offsets
-// that were stored without an id.
+// Loading removes the offsets of topics deleted while the shard was unloaded. Offsets of existing topics stay, with or
+// without a topic id.
 func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 	// A group's offsets of a topic that was deleted are never given to a topic of the same name.
 	synctest.Test(t, func(t *testing.T) {
@@ -269,9 +266,8 @@ func TestB013_topics_deleted_while_unloaded(t *testing.T) {
 	})
 }
 
-// A request that got into the queue of a shard just before the shard ended, or could
-// not be loaded again, is answered all the same.
-func TestShardThatCannotLoadAnswers(t *testing.T) {
+// A request that was queued just before a failed reload still gets a response.
+func TestFailedLoadCompletesQueuedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
@@ -301,14 +297,14 @@ func TestShardThatCannotLoadAnswers(t *testing.T) {
 				t.Errorf("answered %v", err)
 			}
 		}
-		synctest.Wait() // the answers come before the shard is loaded again, in vain
+		synctest.Wait() // the responses precede the failing reload
 		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, group.ErrNotCoordinator) {
 			t.Errorf("a shard that could not be loaded answers %v", err)
 		}
 	})
 }
 
-// spoil puts a record in the log that nobody can read.
+// spoil appends a corrupt record.
 func (p *memoryPartition) spoil() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -14,31 +14,31 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// TransactionOptions of a Transactions.
+// TransactionOptions configures Transactions.
 type TransactionOptions struct {
 	Config txn.Config
-	NodeID int32 // of this broker
+	NodeID int32 // this broker's id
 	// CommitTimeout is how long a request waits for its record to be replicated. Zero: 30 s.
 	CommitTimeout time.Duration
-	// ProducerID waits until producer ids are at hand. A request that found none is tried again afterwards.
+	// ProducerID blocks until producer ids are available. A request that found none is then retried.
 	ProducerID func(ctx context.Context) error
-	// WriteMarkers writes markers to partitions that a broker leads, and says what became of each, in their order. It
-	// waits until they are replicated there, or ctx ends.
+	// WriteMarkers writes markers to partitions that broker leads, and returns the outcomes by marker and partition. It
+	// blocks until they are replicated or ctx ends.
 	WriteMarkers func(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome
 	Logger       *slog.Logger
 	Now          func() time.Time // nil: time.Now
 }
 
-// Transactions is this broker's transaction coordinator: the shards of those partitions of __transaction_state that it
-// leads. All methods may be called concurrently; what a request's method promises is as with Runtime.
+// Transactions is this broker's transaction coordinator. It is safe for concurrent use. Its request methods block and
+// fail like those of Runtime.
 type Transactions struct {
 	*host[*txn.Shard, *txn.Record]
 	opts    TransactionOptions
-	level   atomic.Int32 // of transaction.version
+	level   atomic.Int32 // finalized transaction.version
 	markers *markerSender
 }
 
-// NewTransactions makes a coordinator without shards. Close ends it.
+// NewTransactions returns a coordinator with no shards loaded. The caller must Close it.
 func NewTransactions(opts TransactionOptions) *Transactions {
 	if opts.CommitTimeout == 0 {
 		opts.CommitTimeout = 30 * time.Second
@@ -64,7 +64,7 @@ func (t *Transactions) Close() {
 	t.markers.close()
 }
 
-// Apply follows the cluster metadata, as Runtime's does.
+// Apply loads and unloads shards to match img; see Runtime.Apply.
 func (t *Transactions) Apply(brokerID int32, replicas *replica.Manager, img *metadata.Image, delta *metadata.Delta) {
 	level, _ := img.Features().Get(metadata.FeatureTransaction)
 	t.level.Store(int32(level))
@@ -72,26 +72,26 @@ func (t *Transactions) Apply(brokerID int32, replicas *replica.Manager, img *met
 	t.markers.poke()
 }
 
-// withProducerID asks again for as long as all that is wrong is that no producer id is at hand.
-func withProducerID[T any](ctx context.Context, t *Transactions, ask func() (T, error, error)) (T, error) {
+// withProducerID retries call while it fails only because no producer id is available.
+func withProducerID[T any](ctx context.Context, t *Transactions, call func() (T, error, error)) (T, error) {
 	for {
-		reply, answer, err := ask()
-		if err != nil || !errors.Is(answer, txn.ErrNoProducerID) || t.opts.ProducerID == nil {
+		reply, result, err := call()
+		if err != nil || !errors.Is(result, txn.ErrNoProducerID) || t.opts.ProducerID == nil {
 			return reply, err
 		}
 		if t.opts.ProducerID(ctx) != nil {
-			return reply, nil // the producer asks again
+			return reply, nil // the producer retries
 		}
 	}
 }
 
-// InitProducerID answers one InitProducerId with a transactional id.
+// InitProducerID handles an InitProducerId request with a transactional id.
 func (t *Transactions) InitProducerID(ctx context.Context, req txn.InitRequest) (*txn.InitReply, error) {
 	if err := t.opts.Config.Validate(req); err != nil {
 		return (&txn.InitReply{}).Failed(err).(*txn.InitReply), nil
 	}
 	return withProducerID(ctx, t, func() (*txn.InitReply, error, error) {
-		reply, err := ask[*txn.InitReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+		reply, err := call[*txn.InitReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
 			return s.InitProducerID(now, to, req)
 		})
 		if err != nil {
@@ -101,23 +101,23 @@ func (t *Transactions) InitProducerID(ctx context.Context, req txn.InitRequest) 
 	})
 }
 
-// AddPartitions answers AddPartitionsToTxn and AddOffsetsToTxn, for one transaction.
+// AddPartitions handles AddPartitionsToTxn and AddOffsetsToTxn for one transaction.
 func (t *Transactions) AddPartitions(ctx context.Context, req txn.AddRequest) (*txn.AddReply, error) {
 	if req.ID == "" {
 		return &txn.AddReply{Err: txn.ErrInvalidRequest}, nil // whether or not a shard is loaded
 	}
-	return ask[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+	return call[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
 		return s.AddPartitions(now, to, req)
 	})
 }
 
-// EndTxn answers one EndTxn, once the transaction is decided.
+// EndTxn handles an EndTxn request and returns once the prepare record is replicated.
 func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.EndReply, error) {
 	if req.ID == "" {
 		return (&txn.EndReply{}).Failed(txn.ErrInvalidRequest).(*txn.EndReply), nil
 	}
 	return withProducerID(ctx, t, func() (*txn.EndReply, error, error) {
-		reply, err := ask[*txn.EndReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+		reply, err := call[*txn.EndReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
 			return s.EndTxn(now, to, req)
 		})
 		if err != nil {
@@ -127,9 +127,9 @@ func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.End
 	})
 }
 
-// Describe shows one transactional id.
+// Describe returns the committed state of one transactional id.
 func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description, error) {
-	if id == "" && !t.isClosed() { // "not available" comes first
+	if id == "" && !t.isClosed() { // COORDINATOR_NOT_AVAILABLE takes precedence
 		return txn.Description{Err: txn.ErrInvalidRequest}, nil
 	}
 	one, err := t.shardOf(id)
@@ -139,8 +139,8 @@ func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description
 	return read(ctx, one, func(s *txn.Shard, _ time.Time) txn.Description { return s.Describe(id) })
 }
 
-// List lists the transactional ids of every shard here. A shard that is just leaving counts as empty; one that is loading
-// is an error, since the list would be short.
+// List lists the transactional ids of all shards. It skips unloading shards, and returns ErrLoading rather than an
+// incomplete list.
 func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, error) {
 	if t.isClosed() {
 		return nil, shard.ErrCoordinatorNotAvailable
@@ -159,7 +159,7 @@ func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, er
 	return listed, nil
 }
 
-// Stats counts what the shards here hold and did; those that load or leave are left out.
+// Stats returns the summed statistics of the active shards, and their number.
 func (t *Transactions) Stats(ctx context.Context) (sum txn.Stats, loaded int) {
 	sum.IDs = map[string]int{}
 	for _, one := range t.all() {

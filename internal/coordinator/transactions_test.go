@@ -21,12 +21,12 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// leaders stands for the brokers that markers go to.
+// leaders fakes the brokers that receive markers.
 type leaders struct {
 	mu      sync.Mutex
 	written []string // broker, producer, epoch, coordinator epoch, partitions
-	answer  func(broker int32, m Marker) []MarkerOutcome
-	silent  func(broker int32, m Marker) bool // a request with such a marker is never answered
+	result  func(broker int32, m Marker) []MarkerOutcome
+	silent  func(broker int32, m Marker) bool // selects requests that never get a response
 }
 
 func (l *leaders) write(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome {
@@ -47,8 +47,8 @@ func (l *leaders) write(ctx context.Context, broker int32, markers []Marker) [][
 		for i := range out {
 			out[i] = MarkerWritten
 		}
-		if l.answer != nil {
-			out = l.answer(broker, m)
+		if l.result != nil {
+			out = l.result(broker, m)
 		}
 		outcomes = append(outcomes, out)
 	}
@@ -128,12 +128,12 @@ func stateOf(t *testing.T, tx *Transactions, id string) string {
 	return d.State.String()
 }
 
-// Markers go to the leaders of the partitions, each to its own, with the coordinator's epoch. One that is refused for a
-// while is sent again, to whoever leads by then; partitions that are gone are done.
+// Markers go to each partition's leader with the coordinator epoch, and are retried at the current leader. Deleted
+// partitions are skipped.
 func TestT030_T031_markers_until_written(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
-		l := &leaders{answer: func(broker int32, m Marker) []MarkerOutcome {
+		l := &leaders{result: func(broker int32, m Marker) []MarkerOutcome {
 			if broker == 2 && down {
 				return nil
 			}
@@ -172,7 +172,7 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 		if got := stateOf(t, tx, "gone"); got != "CompleteCommit" {
 			t.Errorf("with a partition that is no more: %s", got)
 		}
-		l.answer = func(int32, Marker) []MarkerOutcome { return []MarkerOutcome{MarkerRefused} }
+		l.result = func(int32, Marker) []MarkerOutcome { return []MarkerOutcome{MarkerRefused} }
 		mustAddAndEnd(t, tx, "refused", mustInit(t, tx, "refused"), both()[0])
 		<-time.After(10 * time.Second)
 		if got := stateOf(t, tx, "refused"); got != "PrepareCommit" {
@@ -181,11 +181,11 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 	})
 }
 
-// The next coordinator takes up what was decided, in its own epoch, and does not answer before its log is replicated.
+// A new coordinator resumes prepared transactions in its own epoch, after its log is replicated.
 func TestT027_next_coordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
-		l := &leaders{answer: func(int32, Marker) []MarkerOutcome { return nil }}
+		l := &leaders{result: func(int32, Marker) []MarkerOutcome { return nil }}
 		tx := newTestTransactions(t, p, l, 7)
 		ended := mustAddAndEnd(t, tx, "tx", mustInit(t, tx, "tx"), both()...)
 		if ended.ProducerEpoch != 1 {
@@ -223,11 +223,11 @@ func TestT027_next_coordinator(t *testing.T) {
 	})
 }
 
-// A completion that cannot be written for want of replicas is written when they are back.
+// A completion that fails below min ISR is written once the ISR recovers.
 func TestT040_completion_is_tried_again(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
-		l := &leaders{answer: func(int32, Marker) []MarkerOutcome { p.fail(errNotEnough); return []MarkerOutcome{MarkerWritten} }}
+		l := &leaders{result: func(int32, Marker) []MarkerOutcome { p.fail(errNotEnough); return []MarkerOutcome{MarkerWritten} }}
 		tx := newTestTransactions(t, p, l, 0)
 		defer tx.Close()
 		mustAddAndEnd(t, tx, "tx", mustInit(t, tx, "tx"), both()[0])
@@ -246,7 +246,7 @@ func TestT040_completion_is_tried_again(t *testing.T) {
 	})
 }
 
-// appendState has somebody else bring a transactional id to a state in the log.
+// appendState appends a transactional id's state as another leader would.
 func appendState(t *testing.T, p *memoryPartition, id string, m *txn.Metadata) {
 	t.Helper()
 	key, value, err := txn.EncodeRecord(&txn.Record{ID: id, Value: m})
@@ -262,11 +262,11 @@ func appendState(t *testing.T, p *memoryPartition, id string, m *txn.Metadata) {
 	p.appendLocked(b.Bytes(), 0)
 }
 
-// A shard that is loaded again in its epoch sends none of the markers from before: somebody has ended their transaction.
-func TestMarkersOfTheLoadBefore(t *testing.T) {
+// A shard that is reloaded in the same epoch drops the markers from its previous load.
+func TestMarkersOfThePreviousLoadAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
-		l := &leaders{answer: func(int32, Marker) []MarkerOutcome { return nil }}
+		l := &leaders{result: func(int32, Marker) []MarkerOutcome { return nil }}
 		tx := newTestTransactions(t, p, l, 8)
 		defer tx.Close()
 		mustAddAndEnd(t, tx, "tx", mustInit(t, tx, "tx"), both()[0])
@@ -291,8 +291,7 @@ func TestMarkersOfTheLoadBefore(t *testing.T) {
 	})
 }
 
-// Once the log's end has moved, what is replayed until the shard is loaded again is in no log: nothing of it is decided,
-// though the high watermark is above it.
+// After an unexpected log end offset, replayed records are not committed, even if the high watermark is above them.
 func TestNothingIsDecidedOnceTheEndMoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -314,11 +313,11 @@ func TestNothingIsDecidedOnceTheEndMoved(t *testing.T) {
 		}
 		if err := one.enqueue(t.Context(), func(r *txnRunner) {
 			r.after = func(r *txnRunner) { decided = append(decided, r.shard.TakeMarkers()...) }
-			r.absorb(r.shard.InitProducerID(r.now(), 0, txn.InitRequest{ID: "new", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1}))
+			r.applyEffects(r.shard.InitProducerID(r.now(), 0, txn.InitRequest{ID: "new", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1}))
 			if err := r.flush(); !errors.Is(err, errEndMoved) {
 				t.Errorf("%v", err)
 			}
-			r.absorb(r.shard.EndTxn(r.now(), 0, txn.EndRequest{ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true, Version: txn.Version2}))
+			r.applyEffects(r.shard.EndTxn(r.now(), 0, txn.EndRequest{ID: "tx", ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch, Commit: true, Version: txn.Version2}))
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -359,8 +358,8 @@ func txnOffsetOf(groupID string, offset int64) *kmsg.TxnOffsetCommitRequest {
 	return req
 }
 
-// A marker that arrives at a shard of a group which is loading is refused for now; written, it decides the offsets that the
-// transaction holds: live, and after a load.
+// A loading group shard rejects markers with a retriable error. A written marker resolves the pending offsets, also
+// after a reload.
 func TestT037_markers_go_through_the_group(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -420,7 +419,7 @@ func TestT037_markers_go_through_the_group(t *testing.T) {
 	})
 }
 
-// What the coordinator of the transaction says of a commit of offsets is what the group says, and nothing is written.
+// If verification fails, TxnOffsetCommit returns the transaction coordinator's error and writes nothing.
 func TestUnverifiedOffsets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -428,21 +427,21 @@ func TestUnverifiedOffsets(t *testing.T) {
 		r := newTestRuntime(p)
 		defer r.Close()
 		waitActive(t, r)
-		refuse := errors.New("refused")
+		reject := errors.New("refused")
 		var asked []bool
 		verify := func(_ context.Context, partition int32, add bool) error {
 			asked = append(asked, add)
-			return refuse
+			return reject
 		}
 		req := txnOffsetOf("g", 9)
-		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, refuse) || p.count() != 0 {
+		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, reject) || p.count() != 0 {
 			t.Errorf("%v, %d batches", err, p.count())
 		}
 		req.Version = 4
-		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, refuse) || fmt.Sprint(asked) != "[true false]" {
+		if _, err := r.TxnOffsetCommit(t.Context(), req, verify); !errors.Is(err, reject) || fmt.Sprint(asked) != "[true false]" {
 			t.Errorf("%v, asked %v", err, asked)
 		}
-		refuse = nil
+		reject = nil
 		if reply, err := r.TxnOffsetCommit(t.Context(), req, verify); err != nil || commitError(reply) != nil || p.guards != 1 {
 			t.Errorf("%+v, %v, %d guarded appends", reply, err, p.guards)
 		}
@@ -467,7 +466,7 @@ func TestSlowLocalMarkerHoldsUpNoOther(t *testing.T) {
 	})
 }
 
-// Markers that were sent to, or wait for, a broker that is cut off go to the next leader as soon as there is one.
+// Markers for an unreachable broker go to the new leader as soon as one is elected.
 func TestMarkersFollowTheLeaderFromASilentBroker(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tx := newTestTransactions(t, newMemoryPartition(), &leaders{silent: func(broker int32, _ Marker) bool { return broker == 2 }}, 0)

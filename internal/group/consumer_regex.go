@@ -139,7 +139,7 @@ func (s *Shard) refreshRegexes(b *beat) {
 	}
 	soft.running = true
 	job := &regexJob{group: b.g.id, regexes: sortedKeys(used), mayDescribe: b.client.MayDescribe, image: s.image}
-	b.fx.Beside = func(ctx context.Context) any { return job.run(ctx) }
+	b.fx.Background = func(ctx context.Context) any { return job.run(ctx) }
 }
 
 // topicsMade says whether a topic was made between two images.

@@ -107,8 +107,8 @@ func (r *rig) apply(fx Effects) {
 		r.append(rigRecord{producerID: producerID, rec: rec})
 	}
 	w.end = len(r.log)
-	if fx.Beside != nil {
-		r.jobs = append(r.jobs, fx.Beside)
+	if fx.Background != nil {
+		r.jobs = append(r.jobs, fx.Background)
 	}
 	for _, reply := range fx.Replies {
 		if reply.AfterCommit {

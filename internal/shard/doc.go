@@ -1,6 +1,6 @@
-// Package shard is what the pure coordinator shards have in common: the effects of an event, the replies among
-// them, and replicated tables that can be taken back to an earlier offset. Groups and transactions are built on
-// it, and the coordinator's runtime hosts either alike.
+// Package shard holds the building blocks of the group and transaction coordinator state machines. Start with
+// [Effects], the output of an event, then [Table] and [Journal], which keep replicated state that can be rolled back to
+// an earlier offset. Committed changes are never rolled back.
 //
-// Nothing in here knows a clock, a goroutine, a socket or a file, and nothing is safe for concurrent use.
+// The package uses no clock, goroutine or IO. Only [Memory] is safe for concurrent use; its mutex is a leaf lock.
 package shard

@@ -2,19 +2,17 @@ package shard
 
 import "fmt"
 
-// A Journal knows at which offset of the log each change of some tables was made, and so takes them back to an
-// earlier offset, or settles them below one. The zero value is that of an empty log.
+// A Journal records the log offset of each uncommitted table change, so that changes can be reverted or committed by
+// offset. The zero value represents an empty log.
 type Journal struct {
-	// entries has one for each change that is not settled, oldest first.
-	//
-	// Invariant: offsets in it never decrease.
+	// entries lists the uncommitted changes. Their offsets never decrease.
 	entries       []journalEntry
-	endOffset     int64 // one above the last offset replayed
+	endOffset     int64 // last replayed offset plus one
 	settled       int64 // changes below it can no longer be reverted
 	highWatermark int64 // may be above endOffset while a log is loaded
 }
 
-// A Changed is the table that a record changed.
+// Changed is a table with uncommitted changes.
 type Changed interface {
 	UndoLast()
 	SettleFirst()
@@ -26,18 +24,18 @@ type journalEntry struct {
 	vacated func()
 }
 
-// EndOffset is one above the last offset replayed.
+// EndOffset returns the last replayed offset plus one.
 func (j *Journal) EndOffset() int64 { return j.endOffset }
 
-// Open is how many changes are not settled.
+// Open returns the number of uncommitted changes.
 func (j *Journal) Open() int { return len(j.entries) }
 
-// Final says that the record at offset, and all before it, were known to be committed when they were replayed: its change
-// needs no note, see Table.SetFinal.
+// Final reports whether the record at offset and all earlier ones are already committed, so that the caller may use
+// Table.SetFinal and skip Note.
 func (j *Journal) Final(offset int64) bool { return offset < j.highWatermark && len(j.entries) == 0 }
 
-// Advance moves the end of what was replayed. Offsets that go back are an error of the runtime, never of a
-// client or a log: carrying on would corrupt the undo log.
+// Advance marks offset as replayed. It panics if offsets go backwards, which is a runtime bug that would corrupt the
+// undo log.
 func (j *Journal) Advance(offset int64) {
 	if offset < j.endOffset-1 {
 		panic(fmt.Sprintf("shard: replay at offset %d after end offset %d", offset, j.endOffset))
@@ -45,13 +43,13 @@ func (j *Journal) Advance(offset int64) {
 	j.endOffset = offset + 1
 }
 
-// Note says that the record at offset made one change of a table. vacated, unless nil, is called after the change
-// was undone or settled, to drop the table if nothing is left in it.
+// Note registers one table change made by the record at offset. vacated, if not nil, is called after the change is
+// reverted or committed, so that an empty table can be dropped.
 func (j *Journal) Note(offset int64, table Changed, vacated func()) {
 	j.entries = append(j.entries, journalEntry{offset, table, vacated})
 }
 
-// Revert forgets every record at or above offset, which must not be below what was committed.
+// Revert undoes the changes at or above offset. It panics if any of them is committed.
 func (j *Journal) Revert(offset int64) {
 	if offset < j.settled {
 		panic(fmt.Sprintf("shard: revert to offset %d below the committed offset %d", offset, j.settled))

@@ -68,5 +68,5 @@ func (a *Account) Admits(client string, n int64) bool {
 	return n <= 0 || a == nil || a.Memory == nil || a.Memory.admits(client, n)
 }
 
-// Release returns all that the shard holds.
+// Release returns all of the account's bytes to its Memory.
 func (a *Account) Release() { a.Add(-a.n) }

@@ -1,30 +1,29 @@
 package shard
 
-// A Table is a map that remembers how it was before each change that is not yet committed. The newest
-// state is what requests see; the committed one is what reads see.
+// A Table is a map with two views: the newest state, used by writes, and the committed state, used by reads.
 //
-// Changes are undone from the newest and settled from the oldest. The table knows no offsets: a Journal does,
-// and holds one entry per change, in the same order.
+// Changes are undone newest first and settled (committed) oldest first. A Journal holds the offset of each change, in
+// the same order.
 type Table[K comparable, V any] struct {
 	newest map[K]V
 	undo   []tableChange[K, V]
-	// first is, for each key with unsettled changes, what those were made on, oldest first.
+	// first holds, per key, the value before each uncommitted change, oldest first.
 	first map[K][]Value[V]
 	watch Watch[K, V]
 }
 
-// A Watch is told of what happens to a Table. Each function may be nil.
+// A Watch holds optional callbacks for changes to a Table.
 type Watch[K comparable, V any] struct {
-	// Changed is told of each change of the newest state, made or undone.
+	// Changed is called when the newest state changes, including by an undo.
 	Changed func(key K, was, is Value[V])
-	// Settled is told of each key whose value became the committed one; ok is false when it went.
+	// Settled is called when a change is committed. ok is false for a removal.
 	Settled func(key K, value V, ok bool)
-	// Size is that of one entry in bytes, of whose sum Held is told the changes.
+	// Size returns the bytes of one entry. Held is called with each change of the total.
 	Size func(K, V) int64
 	Held func(delta int64)
 }
 
-// A Value is that of a key, if it has one.
+// A Value is an optional table value.
 type Value[V any] struct {
 	V  V
 	OK bool
@@ -36,21 +35,21 @@ type tableChange[K comparable, V any] struct {
 	was Value[V]
 }
 
-// NewTable makes an empty table.
+// NewTable returns an empty table.
 func NewTable[K comparable, V any](watch Watch[K, V]) *Table[K, V] {
 	return &Table[K, V]{newest: map[K]V{}, watch: watch}
 }
 
-// Newest is the newest state, for reading.
+// Newest returns the newest state. The map must not be modified.
 func (t *Table[K, V]) Newest() map[K]V { return t.newest }
 
-// Get is the newest value of a key.
+// Get returns the newest value of a key.
 func (t *Table[K, V]) Get(key K) (V, bool) {
 	v, ok := t.newest[key]
 	return v, ok
 }
 
-// Committed is the committed value of a key.
+// Committed returns the committed value of a key.
 func (t *Table[K, V]) Committed(key K) (V, bool) {
 	if was := t.first[key]; len(was) > 0 {
 		return was[0].V, was[0].OK
@@ -59,7 +58,7 @@ func (t *Table[K, V]) Committed(key K) (V, bool) {
 	return v, ok
 }
 
-// Unsettled says whether the key has a change that is not yet committed.
+// Unsettled reports whether the key has an uncommitted change.
 func (t *Table[K, V]) Unsettled(key K) bool { return len(t.first[key]) > 0 }
 
 // CommittedKeys calls f for each key of the committed state, in no order.
@@ -76,10 +75,10 @@ func (t *Table[K, V]) CommittedKeys(f func(K)) {
 	}
 }
 
-// Set gives a key a value.
+// Set stores a value as an uncommitted change.
 func (t *Table[K, V]) Set(key K, value V) { t.change(key, Value[V]{value, true}) }
 
-// SetFinal is Set for a change that is committed at once, at half the cost. No change may be unsettled.
+// SetFinal stores an already committed value without undo information. The table must have no uncommitted changes.
 func (t *Table[K, V]) SetFinal(key K, value V) {
 	t.put(key, Value[V]{value, true})
 	if t.watch.Settled != nil {
@@ -87,7 +86,7 @@ func (t *Table[K, V]) SetFinal(key K, value V) {
 	}
 }
 
-// Remove takes a key away.
+// Remove deletes a key as an uncommitted change.
 func (t *Table[K, V]) Remove(key K) { t.change(key, Value[V]{}) }
 
 func (t *Table[K, V]) change(key K, to Value[V]) {
@@ -121,7 +120,7 @@ func (t *Table[K, V]) put(key K, to Value[V]) {
 	}
 }
 
-// UndoLast takes back the newest change.
+// UndoLast rolls back the newest change.
 func (t *Table[K, V]) UndoLast() {
 	last := t.undo[len(t.undo)-1]
 	t.undo = t.undo[:len(t.undo)-1]
@@ -136,7 +135,7 @@ func (t *Table[K, V]) UndoLast() {
 // SettleFirst makes the oldest unsettled change part of the committed state.
 func (t *Table[K, V]) SettleFirst() {
 	settled := t.undo[0]
-	t.undo[0] = tableChange[K, V]{} // its values are not kept by the array
+	t.undo[0] = tableChange[K, V]{} // release the references
 	t.undo = t.undo[1:]
 	if len(t.undo) == 0 {
 		t.undo, t.first = nil, nil // a map never shrinks, and there are several tables for each group
@@ -150,5 +149,5 @@ func (t *Table[K, V]) SettleFirst() {
 	}
 }
 
-// Vacant says that the table is empty, in its newest and in its committed state.
+// Vacant reports whether both the newest and the committed state are empty.
 func (t *Table[K, V]) Vacant() bool { return len(t.newest) == 0 && len(t.undo) == 0 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestT003_init_twice(t *testing.T) {
-	// A new id gets a producer id at epoch 0, and the same with epoch 1 the second time.
+	// A new transactional id gets epoch 0; a second InitProducerId keeps the producer id and gets epoch 1.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.want("first", r.init("tx", -1, -1), "(4000,0)")
@@ -20,8 +20,9 @@ func TestT003_init_twice(t *testing.T) {
 	r.want("second", r.init("tx", -1, -1), "(4000,1)")
 }
 
-func TestT002_init_refused(t *testing.T) {
-	// An empty id and half of a producer are 42, a timeout of 0 or above the largest 50.
+func TestT002_init_rejected(t *testing.T) {
+	// An empty id, or a producer id without an epoch, gets INVALID_REQUEST; a timeout out of range gets
+	// INVALID_TRANSACTION_TIMEOUT.
 	t.Parallel()
 	for want, reqs := range map[error][]InitRequest{
 		ErrInvalidRequest:            {{TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 1, ProducerID: 5, ProducerEpoch: -1}, {ID: "x", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: 3}},
@@ -37,8 +38,7 @@ func TestT002_init_refused(t *testing.T) {
 }
 
 func TestT004_retried_init(t *testing.T) {
-	// KIP-360: a producer that asks again with the epoch it had gets what it was given; another takes the id over; the
-	// epochs before are fenced.
+	// A retried epoch bump (KIP-360) returns the same epoch, and a new producer fences all earlier epochs.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.put("tx", Metadata{ProducerID: 4000, ProducerEpoch: 3, State: CompleteCommit, lastProducerEpoch: NoEpoch})
@@ -51,7 +51,7 @@ func TestT004_retried_init(t *testing.T) {
 }
 
 func TestT005_init_table(t *testing.T) {
-	// Every row of the table by which InitProducerId finds the epoch, from Empty and from both completed states.
+	// InitProducerId assigns the expected epoch for every input, from Empty and both completed states.
 	t.Parallel()
 	for _, row := range []struct {
 		epoch, last, expected int16
@@ -85,7 +85,7 @@ func TestT005_init_table(t *testing.T) {
 }
 
 func TestT006_zombie(t *testing.T) {
-	// A's transaction is open when B takes the id: it is aborted in epoch 1, which nobody is told, B gets 2, and A is fenced.
+	// When producer B takes over A's id, A's open transaction is aborted in epoch 1, B gets epoch 2, and A is fenced.
 	t.Parallel()
 	for _, level := range []int16{1, 2} {
 		r := newRig(t, level)
@@ -109,7 +109,7 @@ func TestT006_zombie(t *testing.T) {
 }
 
 func TestT007_failed_fence(t *testing.T) {
-	// The append that aborts A's transaction fails: asked again the same epoch is used, and B gets the one above.
+	// If the fencing abort cannot be appended, the retry uses the same epoch and the new producer gets the next one.
 	t.Parallel()
 	for _, level := range []int16{1, 2} {
 		r := newRig(t, level)
@@ -125,7 +125,7 @@ func TestT007_failed_fence(t *testing.T) {
 }
 
 func TestT008_commit(t *testing.T) {
-	// transaction.version 2: each end gives the epoch of the next transaction, which needs no InitProducerId.
+	// With transaction.version 2, EndTxn returns the next transaction's epoch.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.want("init", r.init("tx", -1, -1), "(4000,0)")
@@ -143,8 +143,8 @@ func TestT008_commit(t *testing.T) {
 }
 
 func TestT009_lost_reply(t *testing.T) {
-	// An EndTxn that is sent again gets the same answer once the markers are written, and 48 if it wants the other end; with
-	// the new epoch and nothing added a commit is 48, an abort ends what may be on its way.
+	// A retried EndTxn gets the same response, or INVALID_TXN_STATE for the opposite result. An empty transaction can
+	// be aborted but not committed.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -160,13 +160,13 @@ func TestT009_lost_reply(t *testing.T) {
 }
 
 func TestT010_end_table_v2(t *testing.T) {
-	// Every cell of the table by which EndTxn 5 answers.
+	// EndTxn v5 returns the expected result for every state, epoch and outcome.
 	t.Parallel()
 	type row struct {
 		state         State
-		epoch         int16 // the request's, where 5 is stored
+		epoch         int16 // in the request; the stored epoch is 5
 		commit, abort string
-		record        string // of the abort, unless ""
+		record        string // expected abort record, if any
 	}
 	for _, row := range []row{
 		{Ongoing, 5, "(4000,6)", "(4000,6)", "PrepareAbort (4000,6) p0"},
@@ -200,7 +200,7 @@ func TestT010_end_table_v2(t *testing.T) {
 }
 
 func TestT011_end_table_v0(t *testing.T) {
-	// Every cell of the table by which EndTxn up to 4 answers; the epoch stays as it is.
+	// EndTxn up to v4 returns the expected result for every state and outcome, without bumping the epoch.
 	t.Parallel()
 	for _, row := range []struct {
 		state         State
@@ -233,8 +233,8 @@ func TestT011_end_table_v0(t *testing.T) {
 }
 
 func TestT012_overflow(t *testing.T) {
-	// The last epoch of a producer id ends in a new id: told with the end in version 2, given by the next InitProducerId
-	// in version 1.
+	// An exhausted epoch rotates the producer id: in EndTxn with version 2, and in the next InitProducerId with version
+	// 1.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
@@ -270,8 +270,8 @@ func TestT012_overflow(t *testing.T) {
 }
 
 func TestT013_timeout_of_the_last_epoch(t *testing.T) {
-	// A transaction in the last epoch runs out of time: it is aborted in 32767, the next producer id is allocated, and the
-	// id is usable. While no id is at hand it waits for the next look.
+	// A timeout in the last epoch aborts in epoch 32767 and rotates the producer id. Without an available id it waits
+	// for the next scan.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.nextID = 5000
@@ -291,8 +291,8 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 }
 
 func TestT017_T018_verify(t *testing.T) {
-	// VerifyOnly answers 0 for a partition of the open transaction and 120 for another, 51 once it is decided, 90 for another
-	// epoch, and writes nothing; nor does an addition of what is there.
+	// VerifyOnly succeeds only for a partition of the open transaction in the current epoch, and writes nothing. Adding
+	// a partition twice writes nothing either.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -320,8 +320,7 @@ func TestT017_T018_verify(t *testing.T) {
 }
 
 func TestT016_fenced_and_unknown(t *testing.T) {
-	// Additions of another epoch are 90, of another producer id and of an unknown id 49, of no id 42, while something is
-	// under way 51.
+	// AddPartitions rejects a wrong epoch, a wrong producer id, an unknown or empty transactional id, and a busy id.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -339,8 +338,7 @@ func TestT016_fenced_and_unknown(t *testing.T) {
 }
 
 func TestT027_T029_failover(t *testing.T) {
-	// The next coordinator sends all markers of a transaction that was decided, and completes it; one that is open goes on,
-	// and nobody notices; what only memory knew (the last epoch) is lost.
+	// After a failover, prepared transactions are completed and open ones continue; the last producer epoch is lost.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -367,7 +365,7 @@ func TestT027_T029_failover(t *testing.T) {
 }
 
 func TestT032_timeout(t *testing.T) {
-	// Open from 0 with 60 s: not at the look at 60 s, but at the one at 70 s. The producer is fenced and may begin anew.
+	// A transaction with a 60 s timeout is aborted by the scan at 70 s, not at 60 s, and its producer is fenced.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -385,8 +383,8 @@ func TestT032_timeout(t *testing.T) {
 }
 
 func TestT033_expiry(t *testing.T) {
-	// After 7 days the hourly look forgets ids that are empty or completed; one that is open stays. A forgotten one is new,
-	// with a new producer id, and its old producers are told 49.
+	// Empty and completed ids expire after 7 days, but open ones do not. An expired id gets a new producer id, and its
+	// old producer is rejected.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("empty", -1, -1)
@@ -414,8 +412,8 @@ func TestT033_expiry(t *testing.T) {
 }
 
 func TestT038_T039_describe_and_list(t *testing.T) {
-	// What is described and listed is what is committed; filters work together; a transaction that never began passes the
-	// filter by duration, as in Kafka.
+	// Describe and List return committed state, and filters combine. An id without a transaction matches the duration
+	// filter, as in Kafka.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("empty", -1, -1)
@@ -456,8 +454,7 @@ func listed(all []Listed) string {
 }
 
 func TestT040_failed_append(t *testing.T) {
-	// A record that could not be written leaves nothing behind: the request gets the error, and works when it is sent again.
-	// So does a completion, by itself.
+	// A failed append changes no state, and a retry succeeds. A failed completion is retried automatically.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -478,7 +475,7 @@ func TestT040_failed_append(t *testing.T) {
 	r.want("and is tried again", r.newest(), "CompleteCommit (4000,1)")
 }
 
-// A decision whose record is late is answered with an error, and stands: when the record is committed, the markers go out.
+// A prepare record that commits after its request timed out still takes effect.
 func TestLateDecision(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
@@ -486,7 +483,7 @@ func TestLateDecision(t *testing.T) {
 	r.add("tx", 4000, 0, Version2, "p0")
 	r.held = true
 	r.want("end", r.end("tx", 4000, 0, Version2, true), "parked")
-	r.waiting = nil // the producer was told that the coordinator is not available
+	r.waiting = nil // the request has timed out
 	r.held = true
 	r.want("again", r.end("tx", 4000, 0, Version2, false), "parked")
 	r.want("markers", r.out(), "")
@@ -496,14 +493,14 @@ func TestLateDecision(t *testing.T) {
 	r.want("record", r.newest(), "CompleteCommit (4000,1)")
 }
 
-// A partition that has seen a newer owner stops the transaction here: nothing more is written of it by this shard.
-func TestRefusedMarker(t *testing.T) {
+// After a fenced marker, the shard writes nothing more for the transaction.
+func TestRejectedMarker(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
 	r.add("tx", 4000, 0, Version2, "p0", "p1")
 	r.end("tx", 4000, 0, Version2, true)
-	r.s.MarkersRefused(r.markers[0])
+	r.s.MarkersRejected(r.markers[0])
 	r.s.MarkersWritten(r.now, r.markers[0], []kafka.TopicPartition{tp("p1")})
 	r.at(second)
 	r.want("record", r.newest(), "PrepareCommit (4000,1) p0 p1")
@@ -513,9 +510,9 @@ func TestRefusedMarker(t *testing.T) {
 	r.want("the next coordinator", r.newest(), "CompleteCommit (4000,1)")
 }
 
-// A transaction that turns out to be complete has no marker sent, though the next one has its producer id and epoch: such a
-// marker would end the next. Nor does its task of the past count for the next.
-func TestMarkersOfTheTransactionBefore(t *testing.T) {
+// Markers of a completed transaction are neither sent nor credited to the next one, which has the same producer id and
+// epoch.
+func TestMarkersOfThePreviousTransactionAreDropped(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.put("tx", Metadata{ProducerID: 4000, State: Empty})
@@ -533,15 +530,14 @@ func TestMarkersOfTheTransactionBefore(t *testing.T) {
 	r.want("next", r.add("tx", 4000, 0, Version0, "p0"), "0")
 	r.want("end", r.end("tx", 4000, 0, Version0, true), "0")
 	r.s.MarkersWritten(r.now, before, p0)
-	r.s.MarkersRefused(before)
+	r.s.MarkersRejected(before)
 	r.tick()
 	r.want("after word of the one before", r.newest(), "PrepareCommit (4000,0) p0")
 	r.mark()
 	r.want("after its own", r.newest(), "CompleteCommit (4000,0)")
 }
 
-// A completion that was late, and then committed after all, is not written again to the next transaction, whose markers
-// are still out.
+// A completion that commits after its timeout is not written again for the next transaction.
 func TestLateCompletion(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
@@ -566,8 +562,7 @@ func TestLateCompletion(t *testing.T) {
 	r.want("record", r.newest(), "CompleteAbort (4000,0)")
 }
 
-// Records are of version 0 below transaction.version 1, and then of version 1; the level may change at any time, and what
-// the coordinator aborts goes by the level.
+// The record version and the coordinator's aborts follow the current transaction.version.
 func TestT042_levels(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 0)
@@ -593,7 +588,7 @@ func TestT042_levels(t *testing.T) {
 	r.want("markers", r.out(), "abort (4000,2) v0 p0")
 }
 
-// An id whose expiry is not committed yet may come back, so it is not given out anew.
+// An id with an uncommitted expiry is not reassigned, because the expiry may be reverted.
 func TestInitWaitsForAnExpiryUnderWay(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)

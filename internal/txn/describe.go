@@ -7,21 +7,21 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// A Description is one transactional id as DescribeTransactions shows it.
+// A Description is the DescribeTransactions result for one transactional id.
 type Description struct {
 	Err           error
 	ID            string
 	State         State
 	TimeoutMs     int32
-	Start         int64 // ms since 1970; -1: none
+	Start         int64 // Unix ms; -1 if none
 	LastUpdate    int64
 	ProducerID    int64
 	ProducerEpoch int16
-	Partitions    []kafka.TopicPartition // while markers are out, those without one
-	Client        Client                 // the zero value: not known
+	Partitions    []kafka.TopicPartition // in a prepare state, those still without a marker
+	Client        Client                 // zero if unknown
 }
 
-// Describe shows an id as it is committed.
+// Describe returns the committed state of a transactional id. Err is ErrTransactionalIDNotFound for an unknown id.
 func (s *Shard) Describe(id string) Description {
 	m, ok := s.ids.Committed(id)
 	if !ok {
@@ -35,22 +35,22 @@ func (s *Shard) Describe(id string) Description {
 	return d
 }
 
-// A Filter chooses transactional ids to list; what it does not say chooses all.
+// A Filter selects transactional ids for List. Empty lists match everything.
 type Filter struct {
 	States      []State
-	NoState     bool          // states were named, and none of them exists
+	NoState     bool          // only unknown states were requested; matches nothing
 	ProducerIDs []int64       // sorted
-	Duration    time.Duration // of the transaction, at least; negative: any
+	Duration    time.Duration // minimum transaction age; negative for any
 }
 
-// A Listed is one transactional id in a list.
+// Listed is one entry of a ListTransactions result.
 type Listed struct {
 	ID         string
 	ProducerID int64
 	State      State
 }
 
-// List lists the ids that are chosen, as they are committed, in order.
+// List returns the committed transactional ids that match f, sorted by id.
 func (s *Shard) List(now time.Time, f Filter) []Listed {
 	var listed []Listed
 	s.ids.CommittedKeys(func(id string) {
@@ -59,7 +59,7 @@ func (s *Shard) List(now time.Time, f Filter) []Listed {
 		switch {
 		case f.NoState, len(f.States) > 0 && !slices.Contains(f.States, m.State):
 		case len(f.ProducerIDs) > 0 && !producerListed:
-		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds(): // of none (-1) it is very long, as in Kafka
+		case f.Duration >= 0 && now.UnixMilli()-m.Start <= f.Duration.Milliseconds(): // Start -1 always matches, as in Kafka
 		default:
 			listed = append(listed, Listed{id, m.ProducerID, m.State})
 		}
@@ -73,7 +73,7 @@ func (s *Shard) List(now time.Time, f Filter) []Listed {
 	return listed
 }
 
-// Stats counts what the shard holds and did.
+// Stats holds a shard's gauges and its counters since it was loaded.
 type Stats struct {
 	IDs      map[string]int // by state
 	Commits  uint64
@@ -82,7 +82,7 @@ type Stats struct {
 	Markers  int // partitions that wait for a marker
 }
 
-// Stats counts.
+// Stats returns the shard's statistics.
 func (s *Shard) Stats() Stats {
 	st := Stats{IDs: map[string]int{}, Commits: s.doneCommits, Aborts: s.doneAborts, TimedOut: s.timedOut}
 	for _, m := range s.ids.Newest() {

@@ -1,25 +1,23 @@
-// Package txn is the transaction coordinator as a pure state machine: one Shard holds the transactional ids of one
-// partition of __transaction_state. A request and the time go in, records, replies and markers to be sent come out;
-// nothing in here knows a clock, a goroutine, a socket or a file.
+// Package txn implements the transaction coordinator as a pure state machine. A [Shard] holds the transactional ids of
+// one __transaction_state partition. It takes a request and the time, and returns records, replies and markers. It uses
+// no clock, goroutine, lock or IO; package coordinator drives it from one goroutine. Start with init.go and end.go.
 //
-// It is driven as every shard is (see internal/group), and beside that by its markers: when a record that decides a
-// transaction is committed, TakeMarkers has what must be written to the partitions of the transaction. The runtime
-// sends them until each partition has answered, and tells MarkersWritten; when none is left, the transaction completes.
-// What was decided is decided: after a load, every transaction that was decided and not completed is taken up again.
+// When a PrepareCommit or PrepareAbort record is committed, TakeMarkers returns the markers to write. The runtime
+// retries them and calls MarkersWritten; the transaction completes when all are written. A committed decision is final:
+// after a load, every prepared transaction is resumed.
 //
 // # Versions
 //
-// In transaction.version 2 (KIP-890) each transaction has a producer epoch of its own: its end bumps the epoch, so that
-// nothing sent late can get into the next one. Whether a producer works so shows in the versions of its requests, and is
-// kept with the transaction; what the coordinator ends by itself follows the finalized level.
+// With transaction.version 2 (KIP-890), ending a transaction bumps the producer epoch, so a late write cannot join the
+// next transaction. The producer's request versions select the protocol. Aborts by the coordinator use the finalized
+// feature level.
 //
-// # Where Kafka remembers more, or less
-//
-//   - While a record of an id is not committed, or its markers are out, the id is busy: ErrConcurrentTransactions.
-//     Kafka gets the same from a pending state beside the real one.
-//   - A request whose record is not replicated in time gets ErrCoordinatorNotAvailable, and the id stays busy until
-//     the record is. In Kafka it is free at once, and a transaction that was decided may be decided again.
-//   - The last epoch of a producer (KIP-360) is kept in memory only, as in Kafka.
-//   - A producer id for an exhausted epoch that is expected wrongly is ErrProducerFenced, an unknown error in Kafka.
-//   - The client that uses an id is remembered for DescribeTransactions, in memory.
+// # Comparison with Kafka
+//   - An id with an uncommitted record or outstanding markers returns ErrConcurrentTransactions, like Kafka's pending
+//     state.
+//   - After a replication timeout the id stays busy until its record commits. Kafka frees it at once, so a transaction
+//     can be decided twice.
+//   - The last producer epoch (KIP-360) is kept only in memory, as in Kafka.
+//   - A wrong expected epoch for an exhausted producer id returns ErrProducerFenced; Kafka returns an unknown error.
+//   - The client that uses an id is kept in memory for DescribeTransactions.
 package txn

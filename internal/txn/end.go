@@ -12,24 +12,25 @@ type EndRequest struct {
 	ProducerID    int64
 	ProducerEpoch int16
 	Commit        bool
-	Version       int16 // what the client works by: Version0 or Version2
+	Version       int16 // the client's protocol: Version0 or Version2
 	Client        Client
 }
 
-// An EndReply answers it. To a client of Version2 it tells what the next transaction is to be sent with; otherwise, and
-// with Err, the id and the epoch are -1.
+// An EndReply is the result of EndTxn. For Version2 it has the producer id and epoch of the next transaction.
+// Otherwise, and on error, both are -1.
 type EndReply struct {
 	Err           error
 	ProducerID    int64
 	ProducerEpoch int16
 }
 
-// Failed is err.
+// Failed implements shard.Response.
 func (*EndReply) Failed(err error) shard.Response { return endError(err) }
 
 func endError(err error) *EndReply { return &EndReply{err, NoProducerID, NoEpoch} }
 
-// EndTxn decides a transaction. The reply leaves when the decision is committed; markers and the completion follow.
+// EndTxn commits or aborts a transaction. The reply is sent when the prepare record is committed; the markers and the
+// completion record follow.
 func (s *Shard) EndTxn(now time.Time, to shard.ReplyTo, req EndRequest) Effects {
 	var fx Effects
 	m, ok := s.ids.Get(req.ID)
@@ -56,7 +57,7 @@ func (s *Shard) EndTxn(now time.Time, to shard.ReplyTo, req EndRequest) Effects 
 	return fx
 }
 
-// endV0 is for producers whose epoch stays as it is. A nil transition without an error: it is done already.
+// endV0 ends a transaction without an epoch bump. It returns nil, nil for the retry of a completed request.
 func (s *Shard) endV0(now time.Time, m *Metadata, req EndRequest) (*Metadata, error) {
 	switch {
 	case m.ProducerID != req.ProducerID:
@@ -77,7 +78,7 @@ func (s *Shard) endV0(now time.Time, m *Metadata, req EndRequest) (*Metadata, er
 	return nil, ErrInvalidTxnState
 }
 
-// endV2 is for producers that have an epoch for each transaction.
+// endV2 ends a transaction and bumps the producer epoch (KIP-890).
 func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *EndReply) {
 	rotated := req.ProducerID == m.PreviousProducerID && req.ProducerEpoch == lastEpoch && m.ProducerEpoch == 0 && m.ProducerID != req.ProducerID
 	switch {
@@ -87,7 +88,7 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 		return nil, endError(ErrInvalidProducerIDMapping)
 	}
 	current := !rotated && req.ProducerEpoch == m.ProducerEpoch
-	// Sent again, unless it was the coordinator who ended the transaction: then the producer is fenced.
+	// The previous epoch indicates a retry, unless the coordinator aborted the transaction and fenced the producer.
 	again := m.State.completed() && !m.fenced && (rotated || req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1)
 	switch {
 	case again:
@@ -102,7 +103,7 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 	}
 	next := m.with(now.UnixMilli(), prepareState(req.Commit))
 	next.fenced, next.ClientVersion = false, Version2
-	if m.State != Ongoing { // an abort of nothing: it ends whatever may be on its way in the present epoch
+	if m.State != Ongoing { // an empty abort still fences in-flight writes of this epoch
 		next.Partitions, next.Start = nil, next.LastUpdate
 	}
 	reply := &EndReply{ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch + 1}

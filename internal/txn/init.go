@@ -10,24 +10,24 @@ import (
 type InitRequest struct {
 	ID            string
 	TimeoutMs     int32
-	ProducerID    int64 // what the producer has already (KIP-360); -1: nothing
+	ProducerID    int64 // the producer's current id (KIP-360), or -1
 	ProducerEpoch int16
 	Client        Client
 }
 
-// An InitReply answers it. With Err, the id and the epoch are -1.
+// An InitReply is the result of InitProducerID. On error the id and the epoch are -1.
 type InitReply struct {
 	Err           error
 	ProducerID    int64
 	ProducerEpoch int16
 }
 
-// Failed is err.
+// Failed implements shard.Response.
 func (*InitReply) Failed(err error) shard.Response { return initError(err) }
 
 func initError(err error) *InitReply { return &InitReply{err, NoProducerID, NoEpoch} }
 
-// Validate makes the checks that need no shard, and so come before whether one is loaded: ErrInvalidRequest,
+// Validate runs the checks that do not need a loaded shard. It returns ErrInvalidRequest or
 // ErrInvalidTransactionTimeout.
 func (c Config) Validate(req InitRequest) error {
 	switch {
@@ -39,8 +39,8 @@ func (c Config) Validate(req InitRequest) error {
 	return nil
 }
 
-// InitProducerID gives a producer its id and epoch, and fences whoever had the transactional id before. What that left
-// open is aborted first: the producer is told ErrConcurrentTransactions, and asks again.
+// InitProducerID assigns a producer id and epoch, and fences the previous producer. If a transaction is open, it aborts
+// the transaction and replies ErrConcurrentTransactions, so that the producer retries.
 func (s *Shard) InitProducerID(now time.Time, to shard.ReplyTo, req InitRequest) Effects {
 	var fx Effects
 	ms := now.UnixMilli()
@@ -96,7 +96,7 @@ func (s *Shard) InitProducerID(now time.Time, to shard.ReplyTo, req InitRequest)
 	return fx
 }
 
-// nextEpoch sets the producer id and epoch that the producer gets, from those that the id has.
+// nextEpoch sets the producer id and epoch of next from the current metadata m.
 func (s *Shard) nextEpoch(next, m *Metadata, req InitRequest) error {
 	expected, e := req.ProducerEpoch, m.ProducerEpoch
 	switch {
@@ -104,7 +104,7 @@ func (s *Shard) nextEpoch(next, m *Metadata, req InitRequest) error {
 		next.ProducerEpoch, next.lastProducerEpoch = 0, NoEpoch
 		return nil
 	case expected != NoEpoch && req.ProducerID != m.ProducerID:
-		// Of the producer id before, whose epochs were used up: what it was given instead may not have reached it.
+		// The request has the previous, exhausted producer id: the response with the new id may have been lost.
 		if e == 0 && m.lastProducerEpoch == expected {
 			next.PreviousProducerID = m.PreviousProducerID // this reply may be lost too
 			return nil
@@ -126,21 +126,21 @@ func (s *Shard) nextEpoch(next, m *Metadata, req InitRequest) error {
 	case expected == e:
 		next.ProducerEpoch, next.lastProducerEpoch = e+1, e
 		return nil
-	case expected == m.lastProducerEpoch: // sent again
+	case expected == m.lastProducerEpoch: // a retry
 		return nil
 	}
 	return ErrProducerFenced
 }
 
-// fence is the transition that aborts an open transaction on behalf of somebody else than its producer: the epoch goes up,
-// and nobody is told of the new one. It is the marker's.
+// fence returns the transition that aborts an open transaction and fences its producer. The bumped epoch is used only
+// for the markers.
 func (s *Shard) fence(now time.Time, m *Metadata) (*Metadata, error) {
 	next := m.with(now.UnixMilli(), PrepareAbort)
 	next.fenced, next.ClientVersion = true, Version0
 	if s.level >= Version2 {
 		next.ClientVersion = Version2
 	}
-	if m.ProducerEpoch > lastEpoch || mutantFenceKeepsEpoch { // damage: there is no epoch above it
+	if m.ProducerEpoch > lastEpoch || mutantFenceKeepsEpoch { // corrupt state: the epoch cannot be bumped
 		return next, nil
 	}
 	if m.exhausted() && s.level >= Version2 {

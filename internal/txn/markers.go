@@ -7,20 +7,20 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// A Marker is to be written to the partitions of a transaction that is decided.
+// A Marker is the commit or abort marker to write to the partitions of a prepared transaction.
 type Marker struct {
 	ID            string
 	ProducerID    int64
 	ProducerEpoch int16
 	Commit        bool
-	Version       int16 // of the transaction: Version0 or Version2
+	Version       int16 // Version0 or Version2
 	Partitions    []kafka.TopicPartition
 
 	of *sending
 }
 
-// sending is a transaction that is decided: its markers are out, or its completion is due. It is the identity of the
-// transaction too: in Version0 producer id and epoch are those of the next one as well.
+// sending tracks the markers of a prepared transaction. Its address identifies the transaction, because in Version0
+// consecutive transactions share a producer id and epoch.
 type sending struct {
 	producerID    int64
 	producerEpoch int16
@@ -28,7 +28,7 @@ type sending struct {
 	givenUp       bool
 }
 
-// decide has the markers of a transaction sent, or its completion written if there are none to send.
+// decide queues the markers of a prepared transaction, or its completion if it has no partitions.
 func (s *Shard) decide(id string, m *Metadata) {
 	out := &sending{producerID: m.ProducerID, producerEpoch: m.ProducerEpoch, left: m.Partitions}
 	s.sending[id] = out
@@ -41,8 +41,7 @@ func (s *Shard) decide(id string, m *Metadata) {
 	})
 }
 
-// TakeMarkers gives what is to be sent, each once. Nothing is given before the shard is loaded, nor of transactions that
-// turned out to be complete in the part of the log that was committed last.
+// TakeMarkers returns the markers queued since the last call, except those of transactions that have already completed.
 func (s *Shard) TakeMarkers() []Marker {
 	var out []Marker
 	for _, m := range s.outbox {
@@ -54,8 +53,8 @@ func (s *Shard) TakeMarkers() []Marker {
 	return out
 }
 
-// MarkersWritten says that the marker is in these partitions of its own, or that they are no more. When none is left,
-// the transaction's completion is due.
+// MarkersWritten records that partitions have the marker or were deleted. When none is left, it schedules the
+// completion.
 func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.TopicPartition) {
 	out := s.sending[marker.ID]
 	if out == nil || out != marker.of || len(out.left) == 0 {
@@ -73,9 +72,9 @@ func (s *Shard) MarkersWritten(now time.Time, marker Marker, partitions []kafka.
 	}
 }
 
-// MarkersRefused says that a partition has seen a newer coordinator, or a newer epoch of the producer: somebody else
-// owns the transaction, and this shard leaves it alone until it is loaded again.
-func (s *Shard) MarkersRefused(marker Marker) {
+// MarkersRejected records that a partition has a newer coordinator epoch or producer epoch. The shard abandons the
+// transaction until it is reloaded.
+func (s *Shard) MarkersRejected(marker Marker) {
 	out := s.sending[marker.ID]
 	if out == nil || out != marker.of {
 		return
@@ -84,7 +83,7 @@ func (s *Shard) MarkersRefused(marker Marker) {
 	s.givenUpTotal++
 }
 
-// complete writes what is due of the completions.
+// complete writes the completion records that are due.
 func (s *Shard) complete(now time.Time) Effects {
 	var fx Effects
 	var written []completion
@@ -97,7 +96,7 @@ func (s *Shard) complete(now time.Time) Effects {
 		m, ok := s.ids.Committed(c.id)
 		out := s.sending[c.id]
 		if out == nil || len(out.left) > 0 || c.of != out || !ok || !m.State.prepared() || s.ids.Unsettled(c.id) {
-			continue // it is written already, and only slow to commit, or the id has gone on to the next transaction
+			continue // already written, or the id has started its next transaction
 		}
 		next := m.with(now.UnixMilli(), completeState(m.State == PrepareCommit))
 		next.Partitions = nil
@@ -123,7 +122,7 @@ func (s *Shard) complete(now time.Time) Effects {
 	return fx
 }
 
-// left is the partitions of a decided transaction that have no marker yet.
+// left returns the partitions of a transaction that have no marker yet.
 func (s *Shard) left(id string, m *Metadata) []kafka.TopicPartition {
 	if out := s.sending[id]; out != nil && m.State.prepared() && out.producerID == m.ProducerID && out.producerEpoch == m.ProducerEpoch {
 		return out.left

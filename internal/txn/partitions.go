@@ -7,25 +7,25 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// An AddRequest asks that partitions become part of a transaction, or, with VerifyOnly, whether they are.
+// An AddRequest adds partitions to a transaction or, with VerifyOnly, checks that they were added.
 type AddRequest struct {
 	ID            string
 	ProducerID    int64
 	ProducerEpoch int16
-	Version       int16 // what the client works by: Version0 or Version2
+	Version       int16 // the client's protocol: Version0 or Version2
 	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
-	Client        Client // nobody, if a broker asks
+	Client        Client // zero if sent by a broker
 }
 
-// An AddReply answers it. Err is that of all partitions; without one, Missing are the partitions that VerifyOnly did
-// not find, by their place in the request.
+// An AddReply is the result of AddPartitions. Err applies to all partitions. For VerifyOnly, Missing marks by request
+// index the partitions that are not in the transaction.
 type AddReply struct {
 	Err     error
-	Missing []bool // nil: none
+	Missing []bool // nil if none is missing
 }
 
-// Failed is err.
+// Failed implements shard.Response.
 func (*AddReply) Failed(err error) shard.Response { return &AddReply{Err: err} }
 
 // AddPartitions adds partitions to the producer's transaction, and begins one unless one is open.
@@ -77,7 +77,7 @@ func (s *Shard) AddPartitions(now time.Time, to shard.ReplyTo, req AddRequest) E
 	return fx
 }
 
-// verify looks whether the partitions are part of the transaction, as far as that is committed.
+// verify checks the partitions against the transaction's committed state.
 func (s *Shard) verify(req AddRequest) *AddReply {
 	m, ok := s.ids.Committed(req.ID)
 	switch {

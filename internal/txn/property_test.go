@@ -29,8 +29,8 @@ func shardOf(log []*Record, hw int) *Shard {
 }
 
 func TestRevertIsReplayOfThePrefix(t *testing.T) {
-	// At every offset, replaying a whole log and reverting to that offset leaves exactly what replaying the log up to there
-	// does, in the newest and in the committed state; the same holds when other records then follow.
+	// Replaying a log and reverting to an offset gives the same newest and committed state as replaying only the
+	// prefix, also when more records follow.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		log := rapid.SliceOfN(rapid.Custom(drawRecord), 0, 20).Draw(t, "log")
@@ -57,17 +57,15 @@ func TestRevertIsReplayOfThePrefix(t *testing.T) {
 	})
 }
 
-// model is what a producer knows of its id, and the partitions it writes to: data of each transaction, and how its markers
-// decided it.
+// model is the producer's view of its transactional id.
 type model struct {
 	producerID int64
 	epoch      int16
 }
 
 func TestT041_random_faults(t *testing.T) {
-	// Whatever order requests of two producers of one id, of both versions, markers, failovers, failed appends and late
-	// replication come in: no transaction has two decisions, no marker goes to a partition with another outcome than its
-	// transaction's record, epochs of a producer id never fall, and once all is well no id is left undecided.
+	// Under random requests, failovers and failed or late appends, each transaction has one outcome, markers match it,
+	// epochs never decrease, and all prepared transactions complete.
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		r := newRig(t, rapid.SampledFrom([]int16{0, 1, 2}).Draw(rt, "level"))
@@ -134,7 +132,7 @@ func TestT041_random_faults(t *testing.T) {
 			case 6:
 				for _, m := range r.markers {
 					if m.Version < Version2 {
-						continue // the epoch is that of the transaction, and of the next
+						continue // consecutive transactions share this epoch
 					}
 					name := fmt.Sprintf("%d/%d", m.ProducerID, m.ProducerEpoch)
 					decision := fmt.Sprintf("%t %v", m.Commit, m.Partitions)

@@ -16,14 +16,14 @@ import (
 type Record struct {
 	ID    string
 	Value *Metadata
-	// Version is that of the value: 1 holds more, and needs transaction.version 1.
+	// Version is the value's schema version. Version 1 requires transaction.version 1 or higher.
 	Version int16
 }
 
-// A CorruptRecordError says that a record of __transaction_state cannot be read. Its partition must not be served:
-// a transaction could be missing.
+// A CorruptRecordError reports an unreadable __transaction_state record. Its partition must not be served, because a
+// transaction could be missing.
 type CorruptRecordError struct {
-	Version int16 // of the value; -1: it was not reached
+	Version int16 // value version; -1 if unknown
 	Reason  string
 }
 
@@ -31,13 +31,12 @@ func (e *CorruptRecordError) Error() string {
 	return fmt.Sprintf("record of __transaction_state, value version %d: %s", e.Version, e.Reason)
 }
 
-// ErrRecordField says that a record cannot be written because one of its strings is longer than its format allows,
-// 32767 bytes.
+// ErrRecordField is returned for a record with a string above the format's limit of 32767 bytes.
 var ErrRecordField = errors.New("a string is too long for a record of __transaction_state")
 
 const maxValueVersion = 1
 
-// EncodeRecord gives the key and value to append; a nil value is a tombstone.
+// EncodeRecord returns a record's key and value; a nil value is a tombstone. The only error is ErrRecordField.
 func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	if len(rec.ID) > math.MaxInt16 {
 		return nil, nil, ErrRecordField
@@ -54,7 +53,7 @@ func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	v.ProducerID, v.ProducerEpoch, v.TimeoutMillis, v.State = m.ProducerID, m.ProducerEpoch, m.TimeoutMs, kmsg.TransactionState(m.State)
 	v.LastUpdateTimestamp, v.StartTimestamp = m.LastUpdate, m.Start
 	v.PreviousProducerID, v.NextProducerID, v.NextProducerEpoch, v.ClientTransactionVersion = m.PreviousProducerID, m.NextProducerID, m.NextProducerEpoch, m.ClientVersion
-	if m.State != Empty { // null there, as Kafka writes it
+	if m.State != Empty { // Kafka writes null for Empty
 		v.Topics = []kmsg.TxnMetadataValueTopic{}
 	}
 	for _, tp := range m.Partitions {
@@ -72,9 +71,8 @@ func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	return key, v.AppendTo(nil), nil
 }
 
-// DecodeRecord reads one record; a nil value is a tombstone. known is false for a key of a type of no meaning here,
-// which whoever loads a partition passes over. The result shares no memory with key and value. The error is a
-// *CorruptRecordError.
+// DecodeRecord decodes one record; a nil value is a tombstone. known is false for an unknown key type, which the caller
+// should skip. The result shares no memory with key and value. The error is a *CorruptRecordError.
 func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 	if len(key) < 2 {
 		return nil, false, &CorruptRecordError{-1, "key is shorter than its type"}

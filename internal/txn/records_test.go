@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// unhex is bytes written in hexadecimal digits.
 func unhex(t *testing.T, text string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(text)
@@ -22,8 +21,8 @@ func unhex(t *testing.T, text string) []byte {
 }
 
 func TestE110_values_of_both_versions(t *testing.T) {
-	// Values of version 0 and 1 are decoded and encoded to the same bytes; tags that are not known are skipped; a version
-	// or a state that is not known, and a value that ends early, are errors; a key of another type is passed over.
+	// Values of versions 0 and 1 round-trip; unknown tags and key types are skipped; unknown versions and states, and
+	// truncated values, are errors.
 	t.Parallel()
 	key := unhex(t, "000000047478"+"2d31")
 	for name, row := range map[string]struct {
@@ -77,7 +76,7 @@ func TestE110_values_of_both_versions(t *testing.T) {
 	}
 }
 
-// FuzzDecodeRecord: any bytes are decoded or refused; what is decoded can be replayed, and reads the same when written again.
+// Any input is either rejected, or can be replayed and survives a round trip.
 func FuzzDecodeRecord(f *testing.F) {
 	for _, r := range kafkaRecords(f, kafkasSegment(f)) {
 		f.Add(r.key, r.value)
@@ -107,8 +106,8 @@ func kafkasSegment(t testing.TB) []byte {
 }
 
 func TestKafkasSegment(t *testing.T) {
-	// Every record of a segment of __transaction_state that Apache Kafka 4.4 wrote is decoded, and encoded to the very
-	// bytes that Kafka wrote; of several topics, which Kafka has in no order, to as many.
+	// Every record in a __transaction_state segment from Kafka 4.4 re-encodes to the same bytes, or to the same length
+	// where Kafka's topic order is arbitrary.
 	t.Parallel()
 	states := map[State]int{}
 	records := kafkaRecords(t, kafkasSegment(t))

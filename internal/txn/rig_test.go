@@ -22,8 +22,8 @@ type rig struct {
 	start   time.Time
 	nextID  int64
 	noIDs   bool
-	fail    error // of the next append
-	held    bool  // the high watermark stays where it is
+	fail    error // returned by the next append
+	held    bool  // freezes the high watermark
 	waiting []waitingReply
 	writes  []waitingWrite
 	replies map[shard.ReplyTo]shard.Response
@@ -132,7 +132,7 @@ func (r *rig) commit() {
 	r.tick()
 }
 
-// tick does what is due at the present time.
+// tick runs the expired timers.
 func (r *rig) tick() {
 	for {
 		at, ok := r.s.NextDeadline()
@@ -143,13 +143,13 @@ func (r *rig) tick() {
 	}
 }
 
-// at goes to a time after the start.
+// at advances the clock to d after the start.
 func (r *rig) at(d time.Duration) {
 	r.now = r.start.Add(d)
 	r.tick()
 }
 
-// mark writes all markers that are out.
+// mark acknowledges all outstanding markers.
 func (r *rig) mark() {
 	markers := r.markers
 	r.markers = nil
@@ -188,14 +188,14 @@ func outcome(err error, producerID int64, epoch int16) string {
 }
 
 func (r *rig) add(id string, producerID int64, epoch, version int16, partitions ...string) string {
-	return r.ask(AddRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: version}, partitions)
+	return r.request(AddRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: version}, partitions)
 }
 
 func (r *rig) verify(id string, producerID int64, epoch int16, partitions ...string) string {
-	return r.ask(AddRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: Version2, VerifyOnly: true}, partitions)
+	return r.request(AddRequest{ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: Version2, VerifyOnly: true}, partitions)
 }
 
-func (r *rig) ask(req AddRequest, partitions []string) string {
+func (r *rig) request(req AddRequest, partitions []string) string {
 	for _, p := range partitions {
 		req.Partitions = append(req.Partitions, tp(p))
 	}
@@ -246,7 +246,7 @@ func code(err error) string {
 	return err.Error()
 }
 
-// newest is the last record of the log: state, id and epoch, and what else there is to say of it.
+// newest formats the last record of the log.
 func (r *rig) newest() string {
 	if len(r.log) == 0 {
 		return "none"
@@ -272,7 +272,7 @@ func describe(rec *Record) string {
 	return text
 }
 
-// out is the markers that are to be written.
+// out formats the outstanding markers.
 func (r *rig) out() string {
 	var text []string
 	for _, m := range r.markers {
@@ -289,7 +289,6 @@ func (r *rig) out() string {
 	return strings.Join(text, "; ")
 }
 
-// want compares what was said with what ought to be.
 func (r *rig) want(what, got, want string) {
 	r.t.Helper()
 	if got != want {
@@ -297,7 +296,7 @@ func (r *rig) want(what, got, want string) {
 	}
 }
 
-// put brings an id to a state by a record of the log.
+// put sets an id's state by appending a record.
 func (r *rig) put(id string, m Metadata) {
 	if m.NextProducerID == 0 {
 		m.NextProducerID = NoProducerID
@@ -314,7 +313,7 @@ func (r *rig) put(id string, m Metadata) {
 	r.apply(Effects{Records: []*Record{{ID: id, Value: &m, Version: 1}}})
 }
 
-// dump is all that the shard holds of the log.
+// dump formats the shard's replicated state.
 func (s *Shard) dump() string {
 	var text strings.Builder
 	for _, id := range slices.Sorted(maps.Keys(s.ids.Newest())) {

@@ -7,22 +7,22 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// Config is what a Shard is set to. The zero value of each duration means its default.
+// Config configures a Shard. A zero duration selects its default.
 type Config struct {
 	// MaxTimeout is the largest transaction.timeout.ms that a producer may ask for. Default 15 min.
 	MaxTimeout time.Duration
 
-	// IDExpiration is how long an id is kept that nobody uses. Default 7 days.
+	// IDExpiration is how long an unused transactional id is kept. Default 7 days.
 	IDExpiration time.Duration
 
-	// AbortInterval is the time between two looks for transactions that ran out of time. Default 10 s.
+	// AbortInterval is the time between scans for timed-out transactions. Default 10 s.
 	AbortInterval time.Duration
 
-	// ExpiryInterval is the time between two looks for ids to forget. Default 1 h.
+	// ExpiryInterval is the time between scans for expired ids. Default 1 h.
 	ExpiryInterval time.Duration
 
-	// NextProducerID gives a producer id that was never given before, and false when none is at hand just now. It
-	// must not wait. It must be set.
+	// NextProducerID returns an unused producer id, or false if none is available yet. It is required and must not
+	// block.
 	NextProducerID func() (int64, bool)
 	// Memory bounds the transactional ids of all shards that share it, and their partitions; nil: no bound.
 	Memory *shard.Memory
@@ -41,26 +41,26 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// retryPause is how long a completion that could not be written waits.
+// retryPause is the delay before a failed completion record is written again.
 const retryPause = 100 * time.Millisecond
 
-// Effects is what one event leads to.
+// Effects is the output of one event.
 type Effects = shard.Effects[*Record]
 
-// A Shard is the transaction coordinator of one partition of __transaction_state. The package comment says how it is
-// to be driven. It must be used by one goroutine at a time; none of it survives a crash but what is replayed from the log.
+// A Shard is the transaction coordinator of one __transaction_state partition. It is not safe for concurrent use. Only
+// state replayed from the log survives a restart.
 type Shard struct {
 	config  Config
-	level   int16 // of transaction.version, finalized
+	level   int16 // finalized transaction.version
 	ids     *shard.Table[string, *Metadata]
 	journal shard.Journal
 	held    shard.Account
 
-	// What follows is soft: a revert leaves it alone.
+	// The fields below are not replicated, and Revert does not change them.
 	loaded  bool
-	sending map[string]*sending // ids whose markers are out, or who are to be completed
+	sending map[string]*sending // prepared transactions, by id
 	outbox  []Marker
-	// due are completions to be written, by when.
+	// due lists the scheduled completion records.
 	due          []completion
 	nextAbort    time.Time
 	nextExpiry   time.Time
@@ -72,14 +72,14 @@ type Shard struct {
 	givenUpTotal uint64
 }
 
-// completion is an id whose markers are written: its record is due at this time.
+// completion schedules the final record of a transaction whose markers are all written.
 type completion struct {
 	at time.Time
 	id string
 	of *sending
 }
 
-// NewShard makes an empty shard, ready to replay its log.
+// NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
 	s := &Shard{config: config.withDefaults(), sending: map[string]*sending{}, writes: map[shard.WriteID][]completion{}}
 	s.held.Memory = config.Memory
@@ -87,11 +87,11 @@ func NewShard(config Config) *Shard {
 	return s
 }
 
-// SetLevel says at which level transaction.version is finalized. It may change at any time.
+// SetLevel sets the finalized transaction.version. It may be called at any time.
 func (s *Shard) SetLevel(level int16) { s.level = level }
 
-// Replay applies one record of the log at its offset: while loading, and at once for each record that the
-// shard's effects had appended.
+// Replay applies the record at offset. It is called during a load, and immediately for each record in the shard's
+// effects.
 func (s *Shard) Replay(offset, _ int64, rec *Record) {
 	s.journal.Advance(offset)
 	if rec.Value == nil {
@@ -102,11 +102,11 @@ func (s *Shard) Replay(offset, _ int64, rec *Record) {
 	s.journal.Note(offset, s.ids, nil)
 }
 
-// ReplayEndTxn does nothing: there are no transactions in __transaction_state.
+// ReplayEndTxn only advances the offset, because __transaction_state has no transactional batches.
 func (s *Shard) ReplayEndTxn(offset, _ int64, _ bool) { s.journal.Advance(offset) }
 
-// Revert takes back every record replayed at or above offset, which must not be below what was committed.
-// Finish follows for each write that was among them.
+// Revert rolls back the uncommitted records at or above offset. The caller must then call Finish for the affected
+// writes.
 func (s *Shard) Revert(offset int64) {
 	if mutantRevertKeepsLast {
 		offset++
@@ -114,14 +114,14 @@ func (s *Shard) Revert(offset int64) {
 	s.journal.Revert(offset)
 }
 
-// Committed says that records below the high watermark hw can no longer be lost: reads see them, and markers of
-// transactions that they decide are to be taken.
+// Committed makes the records below the high watermark hw visible to reads, and queues the markers of newly prepared
+// transactions.
 func (s *Shard) Committed(hw int64) { s.journal.Commit(hw) }
 
-// EndOffset is one above the last offset replayed.
+// EndOffset returns the last replayed offset plus one.
 func (s *Shard) EndOffset() int64 { return s.journal.EndOffset() }
 
-// settled begins what the committed record of an id leads to.
+// settled starts or stops tracking markers when an id's record is committed.
 func (s *Shard) settled(id string, m *Metadata, ok bool) {
 	if !s.loaded {
 		return
@@ -133,8 +133,7 @@ func (s *Shard) settled(id string, m *Metadata, ok bool) {
 	}
 }
 
-// Loaded ends loading: transactions that were decided and not completed have their markers sent again, those that are
-// open wait for their producer or their end of time, of which the first look is one interval away.
+// Loaded finishes loading. It resends the markers of prepared transactions and starts the timeout and expiry timers.
 func (s *Shard) Loaded(now time.Time) Effects {
 	s.loaded = true
 	s.nextAbort, s.nextExpiry = now.Add(s.config.AbortInterval), now.Add(s.config.ExpiryInterval)
@@ -146,7 +145,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 	return Effects{}
 }
 
-// Unload ends the shard: markers that are out are the next coordinator's.
+// Unload stops the shard. The next coordinator resends outstanding markers.
 func (s *Shard) Unload() Effects {
 	s.loaded, s.outbox, s.due = false, nil, nil
 	clear(s.sending)
@@ -154,7 +153,7 @@ func (s *Shard) Unload() Effects {
 	return Effects{}
 }
 
-// Release ends the use of the shard.
+// Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
 func (s *Shard) Release() { s.held.Release() }
 
 // idBytes estimates the memory of a transactional id.
@@ -170,8 +169,8 @@ func idBytes(id string, m *Metadata) int64 {
 // admits reports whether the memory bound allows client to add n bytes.
 func (s *Shard) admits(client Client, n int64) bool { return s.held.Admits(client.ID+client.Host, n) }
 
-// Finish tells the outcome of a write: err is nil when its records are committed. After a failure Revert must come
-// first. An unknown or finished id is ignored.
+// Finish reports the outcome of a write; err is nil if it was committed. After a failed append, Revert must be called
+// first. Unknown write ids are ignored.
 func (s *Shard) Finish(now time.Time, write shard.WriteID, err error) Effects {
 	written := s.writes[write]
 	delete(s.writes, write)
@@ -185,7 +184,7 @@ func (s *Shard) Finish(now time.Time, write shard.WriteID, err error) Effects {
 	return Effects{}
 }
 
-// NextDeadline is when Tick has something to do.
+// NextDeadline returns when Tick should next be called, or false if the shard is not loaded.
 func (s *Shard) NextDeadline() (at time.Time, ok bool) {
 	if !s.loaded {
 		return time.Time{}, false
@@ -202,8 +201,8 @@ func (s *Shard) NextDeadline() (at time.Time, ok bool) {
 	return at, true
 }
 
-// Tick does what is due at now: completions, then aborts of transactions that ran out of time, then ids to forget. Each
-// comes in effects of its own. A caller that has just appended their records finds the next due still.
+// Tick runs one kind of due work: completions, else timeout aborts, else id expiry. The caller applies the effects and
+// calls it again while NextDeadline is due.
 func (s *Shard) Tick(now time.Time) Effects {
 	if fx := s.complete(now); fx.Records != nil {
 		return fx
@@ -221,7 +220,7 @@ func (s *Shard) Tick(now time.Time) Effects {
 	return Effects{}
 }
 
-// abortOverdue aborts transactions that have been open for longer than their producer asked for.
+// abortOverdue aborts transactions that have exceeded their transaction.timeout.ms.
 func (s *Shard) abortOverdue(now time.Time) Effects {
 	fx := Effects{Splittable: true}
 	for _, id := range s.sortedIDs() {
@@ -231,7 +230,7 @@ func (s *Shard) abortOverdue(now time.Time) Effects {
 		}
 		next, err := s.fence(now, m)
 		if err != nil {
-			continue // no producer id is at hand: at the next look
+			continue // no producer id is available; retry at the next scan
 		}
 		s.timedOut++
 		fx.Append(s.record(id, next))
@@ -239,7 +238,7 @@ func (s *Shard) abortOverdue(now time.Time) Effects {
 	return fx
 }
 
-// expire forgets ids that nobody has used for long.
+// expire removes ids that have been unused for IDExpiration.
 func (s *Shard) expire(now time.Time) Effects {
 	fx := Effects{Splittable: true}
 	for _, id := range s.sortedIDs() {
@@ -252,12 +251,12 @@ func (s *Shard) expire(now time.Time) Effects {
 	return fx
 }
 
-// unlimited says that the transaction never runs out of time (KIP-939).
+// unlimited reports whether the transaction has no timeout (KIP-939).
 func (m *Metadata) unlimited() bool { return m.TimeoutMs == noTimeLimit }
 
 const noTimeLimit = 1<<31 - 1
 
-// record makes the record of a transition, in the version that the finalized level allows.
+// record returns the record for a transition, in the version that the finalized level allows.
 func (s *Shard) record(id string, m *Metadata) *Record {
 	rec := &Record{ID: id, Value: m}
 	if s.level >= Version1 {
@@ -266,7 +265,7 @@ func (s *Shard) record(id string, m *Metadata) *Record {
 	return rec
 }
 
-// busy says that the id's last transition is not finished: a record is not committed, or markers are out.
+// busy reports whether the id has an uncommitted record or a prepared transaction.
 func (s *Shard) busy(id string) bool {
 	m, ok := s.ids.Get(id)
 	return s.ids.Unsettled(id) || ok && m.State.prepared()

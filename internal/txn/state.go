@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// A State is where a transactional id stands, as its number in __transaction_state.
+// A State is the state of a transactional id, with its numeric value in __transaction_state.
 type State int8
 
 // The states of transactional ids. Prepared ones are decided, and completed ones have all their markers.
@@ -24,7 +24,7 @@ const (
 
 var stateNames = [...]string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
-// String is the state's name on the wire.
+// String returns the state's name in the protocol.
 func (s State) String() string {
 	if s < 0 || int(s) >= len(stateNames) {
 		return "Unknown"
@@ -41,51 +41,51 @@ func ParseState(name string) (State, bool) {
 func (s State) prepared() bool  { return s == PrepareCommit || s == PrepareAbort }
 func (s State) completed() bool { return s == CompleteCommit || s == CompleteAbort }
 
-// Levels of transaction.version, and what a client works by.
+// Levels of transaction.version, also used for the protocol of a client.
 const (
 	Version0 int16 = iota
 	Version1       // values of version 1 in __transaction_state
 	Version2       // an epoch for each transaction (KIP-890)
 )
 
-// lastEpoch is the last producer epoch that a producer may use. From it on an epoch is exhausted: there is one above it,
-// for fences and markers, and then another producer id.
+// lastEpoch is the highest epoch that a producer may use. The epoch above it is reserved for markers; the producer then
+// gets a new id.
 const lastEpoch = math.MaxInt16 - 1
 
-// NoProducerID, NoEpoch and NoTime stand for what there is not, on the wire too.
+// NoProducerID, NoEpoch and NoTime are the protocol's values for an absent field.
 const (
 	NoProducerID int64 = -1
 	NoEpoch      int16 = -1
 	NoTime       int64 = -1
 )
 
-// A Client is who uses a transactional id, as far as it is known.
+// A Client identifies the user of a transactional id. The zero value means unknown.
 type Client struct {
 	ID   string
 	Host string // in Java's form, with a slash before the address: /10.0.0.1
 }
 
-// Metadata is what is known of one transactional id. Values are immutable once made.
+// Metadata is the immutable state of one transactional id.
 type Metadata struct {
 	ProducerID         int64
-	PreviousProducerID int64 // the one before the last transition
-	NextProducerID     int64 // what the producer was told to go on with, while the transaction completes; -1: the same
+	PreviousProducerID int64 // before the last transition
+	NextProducerID     int64 // replaces an exhausted id at completion; otherwise -1
 	ProducerEpoch      int16
-	NextProducerEpoch  int16 // of KIP-939; -1
-	ClientVersion      int16 // what the client works by: Version0 or Version2
+	NextProducerEpoch  int16 // reserved for KIP-939; -1
+	ClientVersion      int16 // the client's protocol: Version0 or Version2
 	TimeoutMs          int32
 	State              State
 	Partitions         []kafka.TopicPartition // sorted
-	LastUpdate         int64                  // ms since 1970
-	Start              int64                  // of the transaction, ms since 1970; -1: none yet
+	LastUpdate         int64                  // Unix ms
+	Start              int64                  // transaction start, Unix ms; -1 if none
 
 	// Not in the log.
-	lastProducerEpoch int16 // the epoch before, of the producer that has the present one; -1: not known
-	fenced            bool  // the transaction was aborted on behalf of somebody else: its producer is not told of the present epoch
+	lastProducerEpoch int16 // the current producer's previous epoch; -1 if unknown
+	fenced            bool  // the coordinator aborted the transaction and fenced its producer
 	client            Client
 }
 
-// with is a copy for the next transition at now.
+// with returns a copy of m for a transition to state at now, in Unix ms.
 func (m *Metadata) with(now int64, state State) *Metadata {
 	next := *m
 	next.PreviousProducerID, next.State, next.LastUpdate = m.ProducerID, state, now
@@ -108,7 +108,7 @@ func (m *Metadata) hasAll(partitions []kafka.TopicPartition) bool {
 	return true
 }
 
-// union is the partitions of the transaction and others, sorted, each once.
+// union returns the partitions of a and b, sorted and without duplicates.
 func union(a, b []kafka.TopicPartition) []kafka.TopicPartition {
 	all := slices.Concat(a, b)
 	slices.SortFunc(all, kafka.TopicPartition.Compare)

@@ -106,10 +106,10 @@ func (k *worker) sendBeat(req *kmsg.ConsumerGroupHeartbeatRequest, then func(*gr
 	w := k.w
 	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
 		fx := s.ConsumerGroupHeartbeat(w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
-		if fx.Beside != nil {
+		if fx.Background != nil {
 			w.groups.later(w.between(0, 300*time.Millisecond), func() {
 				w.count("group: regular expressions resolved")
-				w.groups.apply(s.RegexesResolved(w.now, fx.Beside(context.Background()).(*group.RegexResult)))
+				w.groups.apply(s.RegexesResolved(w.now, fx.Background(context.Background()).(*group.RegexResult)))
 			})
 		}
 		return fx
