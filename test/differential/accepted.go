@@ -357,7 +357,7 @@ func negativeLimit(req *kmsg.FetchRequest) bool {
 func alters(req kmsg.Request, setting string) bool {
 	r, ok := req.(*kmsg.IncrementalAlterConfigsRequest)
 	return ok && slices.ContainsFunc(r.Resources, func(res kmsg.IncrementalAlterConfigsRequestResource) bool {
-		return res.ResourceType == kmsg.ConfigResourceTypeBroker && slices.ContainsFunc(res.Configs, func(c kmsg.IncrementalAlterConfigsRequestResourceConfig) bool { return c.Name == setting })
+		return slices.ContainsFunc(res.Configs, func(c kmsg.IncrementalAlterConfigsRequestResourceConfig) bool { return c.Name == setting })
 	})
 }
 
