@@ -1,5 +1,4 @@
-// Command stele is the whole of Stele in one binary: broker, controller and
-// command line.
+// Command stele runs a broker or controller, and provides the client and administration commands.
 package main
 
 import (

@@ -8,14 +8,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// BrokerLoad is a broker with what it leads and holds.
+// BrokerLoad is a broker with its leader and replica counts.
 type BrokerLoad struct {
 	Broker
-	Leads     int `json:"leads"`     // partitions
-	Replicas  int `json:"replicas"`  // of partitions, led ones included
-	OutOfSync int `json:"outOfSync"` // of these, not in sync
+	Leads     int `json:"leads"`     // partitions that it leads
+	Replicas  int `json:"replicas"`  // including leaders
+	OutOfSync int `json:"outOfSync"` // replicas outside the ISR
 }
 
+// BrokerLoads returns all registered brokers, including fenced ones, with their partition counts.
 func BrokerLoads(ctx context.Context, client *kgo.Client) ([]*BrokerLoad, error) {
 	described := kmsg.NewPtrDescribeClusterRequest()
 	described.IncludeFencedBrokers = true
@@ -36,7 +37,7 @@ func BrokerLoads(ctx context.Context, client *kgo.Client) ([]*BrokerLoad, error)
 		brokers, byID[b.NodeID] = append(brokers, load), load
 	}
 	metadata := kmsg.NewPtrMetadataRequest()
-	metadata.Topics = nil // all
+	metadata.Topics = nil // all topics
 	if response, err = requestBootstrap(ctx, client, metadata); err != nil {
 		return nil, WrapError("list topics", err)
 	}

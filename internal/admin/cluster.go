@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
+// Broker is a registered broker and its advertised address.
 type Broker struct {
 	Broker int32  `json:"broker"`
 	Host   string `json:"host"`
@@ -27,17 +28,20 @@ type Broker struct {
 	Fenced bool   `json:"fenced"`
 }
 
+// Address returns host:port.
 func (b Broker) Address() string { return net.JoinHostPort(b.Host, fmt.Sprint(b.Port)) }
 
+// QuorumMember is a voter or observer of the metadata quorum. Lag is in offsets; LastFetch is in RFC 3339 format.
 type QuorumMember struct {
 	Node         int32  `json:"node"`
 	Role         string `json:"role"`
-	Address      string `json:"address,omitempty"` // where it was tried, when no controller is active
+	Address      string `json:"address,omitempty"` // set only if the controller was probed
 	LogEndOffset int64  `json:"logEndOffset"`
 	Lag          int64  `json:"lag"`
 	LastFetch    string `json:"lastFetch,omitempty"`
 }
 
+// Cluster is an overview of brokers, quorum, partitions, disks and features. Unknown numbers are -1.
 type Cluster struct {
 	ClusterID     string         `json:"clusterId"`
 	Brokers       []Broker       `json:"brokers"`
@@ -51,14 +55,14 @@ type Cluster struct {
 	UnderISR      int            `json:"underReplicatedPartitions"`
 	LogDirs       []LogDir       `json:"logDirs"`
 	Features      []Feature      `json:"features"`
-	// Missing says what could not be found out, and why: the rest is shown all the same.
+	// Missing lists the parts that could not be queried, with the reasons.
 	Missing []string `json:"missing"`
 	// Warnings name the internal topics that have too few replicas, with the command that repairs each.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Feature is a feature with its finalized level, 0 for none, and the levels that the node which was asked serves.
-// A level beyond those was finalized before the disk was taken over from Apache Kafka.
+// Feature is a feature's finalized level (0 if none) and the range that the queried node supports. A level outside the
+// range was finalized by Apache Kafka before a takeover.
 type Feature struct {
 	Name  string `json:"name"`
 	Level int16  `json:"level"`
@@ -66,6 +70,7 @@ type Feature struct {
 	Max   int16  `json:"max"`
 }
 
+// DescribeCluster returns an overview. It fails only if brokers cannot be listed; other failures go to Missing.
 func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
 	view := Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Brokers: []Broker{}, Quorum: []QuorumMember{}}
 	req := kmsg.NewPtrDescribeClusterRequest()
@@ -89,7 +94,8 @@ func DescribeCluster(ctx context.Context, client *kgo.Client) (Cluster, error) {
 	return view, nil
 }
 
-// describeParts fills in the rest, several parts at a time. Each writes fields of its own.
+// describeParts queries features, topics, the quorum and log directories concurrently. Each query writes its own
+// fields.
 func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
 	var parts sync.WaitGroup
 	var mu sync.Mutex
@@ -113,7 +119,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
 	v.Missing, v.Features = []string{}, []Feature{}
 	part(func(ctx context.Context) []error { return one(readFeatures(ctx, client, v)) })
 	part(func(ctx context.Context) []error { return one(countTopics(ctx, client, v)) })
-	parts.Wait() // on the same connection they would stand behind a question that no controller answers
+	parts.Wait() // otherwise they could queue behind a DescribeQuorum that hangs
 	part(func(limited context.Context) []error {
 		err := readQuorum(limited, client, v)
 		if err != nil {
@@ -131,7 +137,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client) {
 
 func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
 	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = nil // all
+	req.Topics = nil // all topics
 	response, err := requestBootstrap(ctx, client, req)
 	if err != nil {
 		view.Topics, view.Partitions, view.Leaderless, view.UnderISR = -1, -1, -1, -1
@@ -191,13 +197,13 @@ func readQuorum(ctx context.Context, client *kgo.Client, view *Cluster) error {
 	return nil
 }
 
-// quorumError is what the error code of DescribeQuorum's one partition means.
+// quorumError converts the partition error code of a DescribeQuorum response.
 func quorumError(code int16) error {
 	switch err := kerr.ErrorForCode(code); err {
 	case nil:
 		return nil
 	case kerr.NotLeaderForPartition:
-		return errors.New("describe the quorum: no controller is active; that takes a majority of the voters")
+		return errors.New("describe the quorum: no controller is active; a majority of the voters must be running")
 	default:
 		return WrapError("describe the quorum", err)
 	}

@@ -14,13 +14,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ConfigTarget is whose configuration a command means.
+// ConfigTarget selects a config resource: Topic if it is set, else the cluster-wide default if AllBrokers is set, else
+// Broker.
 type ConfigTarget struct {
 	Topic      string
 	Broker     int32
 	AllBrokers bool
 }
 
+// String names the target for messages.
 func (t *ConfigTarget) String() string {
 	switch {
 	case t.Topic != "":
@@ -31,7 +33,7 @@ func (t *ConfigTarget) String() string {
 	return "broker " + strconv.Itoa(int(t.Broker))
 }
 
-// Command is how the settings of t are listed.
+// Command returns the command line that lists the target's settings.
 func (t *ConfigTarget) Command() string {
 	switch {
 	case t.Topic != "":
@@ -42,7 +44,7 @@ func (t *ConfigTarget) Command() string {
 	return "stele config get --broker " + strconv.Itoa(int(t.Broker))
 }
 
-// wrapError says of a request that no broker could take why that is so.
+// wrapError is WrapError with a clearer message for an unknown broker ID.
 func (t *ConfigTarget) wrapError(what string, err error) error {
 	what += " the configuration of " + t.String()
 	var protocol *kerr.Error
@@ -59,6 +61,7 @@ func (t *ConfigTarget) brokers() []int32 {
 	return []int32{t.Broker}
 }
 
+// DescribeConfigs returns the target's settings, sorted by name.
 func DescribeConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget) ([]kadm.Config, error) {
 	var resources kadm.ResourceConfigs
 	var err error
@@ -81,8 +84,8 @@ func DescribeConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget)
 	return entries, nil
 }
 
-// CheckRemovals refuses to remove what is no setting: brokers take that for done. Of all
-// brokers nobody lists what could be set, so any name goes.
+// CheckRemovals returns an error if a name is not a setting of the target, because brokers silently accept such a
+// deletion. The cluster-wide default is not checked: DescribeConfigs lists only the values that are set.
 func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, names []string) error {
 	if len(names) == 0 || target.AllBrokers {
 		return nil
@@ -99,8 +102,7 @@ func CheckRemovals(ctx context.Context, adm *kadm.Client, target ConfigTarget, n
 	return nil
 }
 
-// awaitConfigs waits, for a second at most, until the broker that is asked has read the
-// change from the metadata log, so that whoever made it sees it.
+// awaitConfigs waits up to a second until a broker reports the changes, so that the caller can read its own write.
 func awaitConfigs(ctx context.Context, adm *kadm.Client, target ConfigTarget, changes []kadm.AlterConfig) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

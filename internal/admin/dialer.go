@@ -15,19 +15,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// RequestTimeout bounds one command's talk with the cluster where the command
-// itself has no reason to wait longer.
+// RequestTimeout is the default time limit for a request, including retries.
 const RequestTimeout = 15 * time.Second
 
-// Dialer remembers which addresses could not be reached, so that the error can
-// say whether the bootstrap address is wrong or the broker handed out an address
-// that this machine cannot reach: the commonest trouble with Kafka clients.
+// Dialer opens client connections and records failures, so that an error can distinguish a wrong bootstrap address from
+// an unreachable advertised address. It is safe for concurrent use.
 type Dialer struct {
 	Bootstrap []string
 	mu        sync.Mutex
 	reached   map[string]bool
 	failed    map[string]error
-	tries     map[string]int // in vain, at addresses that never answered
+	tries     map[string]int // failed attempts by address
 	giveUp    context.CancelFunc
 }
 
@@ -36,11 +34,12 @@ func NewDialer(bootstrap []string) *Dialer {
 	return &Dialer{Bootstrap: bootstrap, reached: map[string]bool{}, failed: map[string]error{}, tries: map[string]int{}}
 }
 
-// maxDialAttempts is how many times in vain an address is tried that a broker handed out and
-// that never answered. One that did may only be restarting, and is tried for longer.
+// maxDialAttempts limits the attempts for an advertised address that was never reached. An address that was reached
+// before may be restarting, and has no such limit.
 const maxDialAttempts = 3
 
-// CancelWhenUnreachable ends the context when it becomes clear that an address cannot be reached.
+// CancelWhenUnreachable returns a context that is cancelled when an advertised address has failed maxDialAttempts
+// times.
 func (d *Dialer) CancelWhenUnreachable(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	d.mu.Lock()
@@ -69,6 +68,7 @@ func dialWithTimeout(ctx context.Context, network, addr string) (net.Conn, error
 	return conn, err
 }
 
+// Dial connects to addr and records the result. Pass it to kgo.Dialer.
 func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	conn, err := dialWithTimeout(ctx, network, addr)
 	d.mu.Lock()
@@ -85,7 +85,7 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	return conn, err
 }
 
-// Explain adds to err what is known of unreachable addresses and what to do.
+// Explain replaces the non-nil err with a diagnosis and advice if it was caused by a connection problem.
 func (d *Dialer) Explain(err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -93,9 +93,9 @@ func (d *Dialer) Explain(err error) error {
 	for addr, cause := range d.failed {
 		switch {
 		case slices.Contains(d.Bootstrap, addr) && !bootstrapped:
-			return fmt.Errorf("no broker answers at %s (%s): is it running there? start one with `stele serve`, or name another with --bootstrap-server", strings.Join(d.Bootstrap, ","), describeDialError(cause))
+			return fmt.Errorf("no broker is reachable at %s (%s): start one with `stele serve`, or set --bootstrap-server", strings.Join(d.Bootstrap, ","), describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr) && errors.Is(cause, syscall.ECONNREFUSED):
-			// A broker that is down looks so too, and is the commoner case once there are several.
+			// In a cluster, a stopped broker is more likely than a wrong advertised address.
 			return fmt.Errorf("the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach", strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr):
 			return fmt.Errorf("the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach", strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
@@ -104,11 +104,11 @@ func (d *Dialer) Explain(err error) error {
 	var closed *kgo.ErrFirstReadEOF
 	switch {
 	case strings.Contains(err.Error(), "invalid large response size"), strings.Contains(err.Error(), "invalid negative response size"):
-		return fmt.Errorf("what answers at %s does not speak Kafka's protocol: name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default", strings.Join(d.Bootstrap, ","))
+		return fmt.Errorf("the server at %s does not speak Kafka's protocol: set --bootstrap-server to a client listener (default 127.0.0.1:9092)", strings.Join(d.Bootstrap, ","))
 	case strings.Contains(err.Error(), "controller broker is not available"):
-		return fmt.Errorf("%w: no controller is active; a majority of the voters must run, and /readyz and the log of each say what they wait for", err)
+		return fmt.Errorf("%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
 	case errors.As(err, &closed):
-		return fmt.Errorf("%s closed the connection at the first request: it may be no listener for clients (a controller's, for one), or want TLS or SASL", strings.Join(d.Bootstrap, ","))
+		return fmt.Errorf("%s closed the connection at the first request: it may not be a client listener, or may require TLS or SASL", strings.Join(d.Bootstrap, ","))
 	}
 	return err
 }
@@ -118,7 +118,7 @@ func describeDialError(err error) string {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "connection refused"
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
-		return "no answer in time"
+		return "timed out"
 	}
 	var dns *net.DNSError
 	if errors.As(err, &dns) {

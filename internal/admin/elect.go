@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ElectionResult is what became of one partition.
+// ElectionResult is the outcome of an election for one partition.
 type ElectionResult struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`

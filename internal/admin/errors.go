@@ -8,13 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// advice turns the protocol's errors into what to do about them.
+// advice maps protocol errors to a suggested action.
 var advice = map[*kerr.Error]string{
 	kerr.DuplicateVoter:            "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
 	kerr.TopicAlreadyExists:        "choose another name, or `stele topic alter` to change it",
 	kerr.UnknownTopicOrPartition:   "no such topic; `stele topic list` shows those that exist",
 	kerr.InvalidTopicException:     "use letters, digits, dot, dash and underscore, at most 249 of them",
-	kerr.InvalidReplicationFactor:  "there are fewer brokers than replicas asked for; `stele cluster describe` lists them",
+	kerr.InvalidReplicationFactor:  "the replication factor exceeds the number of brokers; `stele cluster describe` lists them",
 	kerr.InvalidPartitions:         "the number of partitions must be positive, and can only grow",
 	kerr.NonEmptyGroup:             "the group has members; stop its consumers first",
 	kerr.GroupIDNotFound:           "no such group; `stele group list` shows those that exist",
@@ -23,13 +23,14 @@ var advice = map[*kerr.Error]string{
 	kerr.TopicDeletionDisabled:     "the broker runs with delete.topic.enable=false",
 	kerr.NotLeaderForPartition:     "leadership just moved; try again",
 	kerr.BrokerIDNotRegistered:     "no such broker; `stele cluster describe` lists them",
-	kerr.MismatchedEndpointType:    "a controller listens there; name a listener for clients with --bootstrap-server, 127.0.0.1:9092 by default",
+	kerr.MismatchedEndpointType:    "that is a controller listener; set --bootstrap-server to a client listener (default 127.0.0.1:9092)",
 	kerr.CoordinatorNotAvailable:   "the coordinator is starting or down, or there are fewer brokers than the replication factor of its topic; `stele cluster describe` lists them",
 	kerr.CoordinatorLoadInProgress: "the coordinator is loading; try again",
 	kerr.TransactionalIDNotFound:   "no such transactional id; `stele txn list` shows those that exist",
 }
 
-// WrapError says what failed, on what, and what to do.
+// WrapError returns an error that names the operation, the cause, the broker's optional message and, for known protocol
+// errors, a suggested action.
 func WrapError(what string, err error, message ...string) error {
 	detail := ""
 	for _, m := range message {
@@ -46,13 +47,15 @@ func WrapError(what string, err error, message ...string) error {
 			return fmt.Errorf("%s: %s%s: %s", what, protocol.Message, detail, todo)
 		}
 		if detail != "" {
-			return fmt.Errorf("%s: %s%s", what, protocol.Message, detail) // says more than the error's description, which guesses
+			return fmt.Errorf("%s: %s%s", what, protocol.Message, detail) // more specific than the generic description
 		}
 		return fmt.Errorf("%s: %s: %s", what, protocol.Message, protocol.Description)
 	}
 	return fmt.Errorf("%s: %w%s", what, err, detail)
 }
 
+// IsTopicExists reports whether err is TOPIC_ALREADY_EXISTS.
 func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExists) }
 
+// IsUnknownTopic reports whether err is UNKNOWN_TOPIC_OR_PARTITION.
 func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }

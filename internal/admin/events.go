@@ -20,29 +20,30 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// eventReadTimeout is how long a broker that does not answer may hold up what the others have to tell.
+// eventReadTimeout bounds how long an unresponsive broker delays the events of the others.
 const eventReadTimeout = 5 * time.Second
 
-var errNoLedger = errors.New("it keeps no events, as Apache Kafka does not; look into its log")
+var errNoLedger = errors.New("the broker keeps no events (Apache Kafka does not); check its log")
 
-// EventReader reads a cluster's events from both places where they are: the rings of the brokers that answer, and the
-// topic, which also has those of processes that have ended. Either is enough.
+// EventReader merges events from the brokers' in-memory buffers and from the event topic, which also has those of
+// earlier processes. Either source is sufficient. It is not safe for concurrent use.
 type EventReader struct {
 	client       *kgo.Client
-	rings        map[int32]ledger.ID // how far each broker's was read
+	rings        map[int32]ledger.ID // last event read from each broker
 	topicID      [16]byte
-	offset       int64             // how far the topic was
+	offset       int64             // next offset to fetch from the topic
 	lastSequence map[string]int64  // the last sequence that was returned, by incarnation
 	groupOf      map[string]string // by actor; "" for one that was seen in several groups
-	Missing      error             // why the last call of next could not read a broker or the topic
+	Missing      error             // why the last call of Next could not read a broker or the topic
 }
 
+// NewEventReader returns a reader that starts at the oldest available event.
 func NewEventReader(client *kgo.Client) *EventReader {
 	return &EventReader{client: client, rings: map[int32]ledger.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{}}
 }
 
-// Next returns the events that it has not returned before, oldest first, and in words what may be missing among them.
-// It fails when nothing could be read.
+// Next returns the events not returned before, oldest first, and descriptions of possible gaps. It fails only if no
+// source can be read.
 func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []string, err error) {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
@@ -65,12 +66,12 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 			}
 		}
 	} else {
-		r.Missing = checkNoneFenced(limited, r.client) // without the topic, only each broker has its events
+		r.Missing = checkNoneFenced(limited, r.client) // without the topic, a fenced broker's events are unavailable
 	}
 	all.Wait()
 	for i, b := range cluster.Brokers {
-		// A client may have written to the topic, so a broker's own word counts first. What is newer than its ring comes
-		// with the next look, if it is true; if not, its sequence would hide all that follows.
+		// Clients can write to the topic, so the broker's buffer takes precedence. Drop topic events that are newer
+		// than the buffer: a real one arrives with the next call, and a forged sequence would hide later events.
 		last := pages[i].Last
 		events = slices.DeleteFunc(events, func(e *ledger.Event) bool {
 			return errs[i] == nil && e.Incarnation == last.Incarnation && e.Sequence > last.Sequence
@@ -85,7 +86,7 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 		}
 	}
 	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
-		// No broker answers where it says it is. The one that we were pointed at may know why.
+		// No advertised address works. The bootstrap broker's events may explain why.
 		limited, cancel := context.WithTimeout(ctx, eventReadTimeout)
 		defer cancel()
 		page, err := readRing(limited, r.client.SeedBrokers()[0], ledger.ID{})
@@ -97,7 +98,7 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 	return r.merge(events), gaps, nil
 }
 
-// unavailable records that a source of events failed. One that keeps none, or that the caller may not read, has not.
+// unavailable records that an event source failed. A broker without events and a denied request are not failures.
 func (r *EventReader) unavailable(source string, err error) {
 	denied := errors.Is(err, kerr.ClusterAuthorizationFailed) || errors.Is(err, kerr.TopicAuthorizationFailed)
 	if !denied && !errors.Is(err, errNoLedger) {
@@ -105,8 +106,8 @@ func (r *EventReader) unavailable(source string, err error) {
 	}
 }
 
-// merge puts events in order, drops those that were seen already, and names the group of a fetch that was out of range
-// where its client is known as a member of just one.
+// merge sorts and deduplicates events. It attributes an out-of-range fetch to a group if the client has joined exactly
+// one.
 func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 	slices.SortStableFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	var fresh []*ledger.Event
@@ -132,11 +133,11 @@ func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 	return fresh
 }
 
-// readRing returns what is new in a broker's memory; with an error, as far as it came.
+// readRing returns a broker's buffered events after last. On error it returns those read so far.
 func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.Page, error) {
 	read := ledger.Page{Last: last, More: true}
 	for read.More {
-		after, _ := json.Marshal(read.Last) // a string and a number
+		after, _ := json.Marshal(read.Last) // cannot fail
 		req := kmsg.NewPtrDescribeClusterRequest()
 		req.UnknownTags.Set(wire.TagLedger, after)
 		resp, err := req.RequestWith(ctx, broker)
@@ -157,7 +158,7 @@ func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.P
 	return read, nil
 }
 
-// readTopic returns what is new in the topic; with an error, as far as it came.
+// readTopic returns the new events in the topic. On error it returns those read so far.
 func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTopic) (events []*ledger.Event, err error) {
 	at := partitionLeader{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
 	if at.leader < 0 {
@@ -173,15 +174,15 @@ func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTop
 		from = r.offset
 		batches, err := at.fetch(ctx, r.client, from, 4<<20)
 		if err != nil {
-			r.topicID = [16]byte{} // the next look begins at the log start, wherever that is by then
+			r.topicID = [16]byte{} // restart at the log start offset next time
 			return events, err
 		}
 		for b, err := range record.Batches(batches) {
 			if err != nil {
-				break // an answer may end in the middle of a batch
+				break // a response may end with a partial batch
 			}
 			for rec, err := range b.Records(record.InternalLimits) {
-				// Brokers write UTC. Some other zones can be parsed and not printed again.
+				// Brokers write UTC. Some other zone offsets unmarshal but fail to marshal.
 				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil && e.Time.Location() == time.UTC {
 					events = append(events, e)
 				}
@@ -192,24 +193,24 @@ func (r *EventReader) readTopic(ctx context.Context, t *kmsg.MetadataResponseTop
 	return events, nil
 }
 
-// NextAvailable is next for a command that has more to say than events: a ledger that cannot be read is only a gap.
+// NextAvailable is like Next, but reports a failure as a gap.
 func (r *EventReader) NextAvailable(ctx context.Context) (events []*ledger.Event, gaps []string) {
 	events, gaps, err := r.Next(ctx)
 	switch {
 	case errors.Is(err, errNoLedger):
-		gaps = []string{"these brokers keep no events: this is what Kafka's APIs tell"}
+		gaps = []string{"these brokers keep no events; the result is based on Kafka's APIs only"}
 	case err != nil:
 		gaps = []string{err.Error()}
 	}
 	return events, gaps
 }
 
-// Concerns says whether an event is about a partition, or about its whole topic.
+// Concerns reports whether an event is about the partition or its whole topic.
 func Concerns(e *ledger.Event, at kafka.TopicPartition) bool {
 	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
 }
 
-// lastEvent is the newest event that matches, or nil.
+// lastEvent returns the newest matching event, or nil.
 func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
 	for _, e := range slices.Backward(events) {
 		if matches(e) {
@@ -219,7 +220,7 @@ func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger
 	return nil
 }
 
-// eventsOfLog are the events of a partition since its topic was last deleted: earlier offsets are another log's.
+// eventsOfLog returns the partition's events since its topic was last deleted; earlier ones refer to a different log.
 func eventsOfLog(events []*ledger.Event, at kafka.TopicPartition) []*ledger.Event {
 	of := []*ledger.Event{}
 	for _, e := range events {

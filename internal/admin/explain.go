@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// Explanation is what is known of a group's offsets, and what it comes to.
+// Explanation is the state of a consumer group with a diagnosis.
 type Explanation struct {
 	Group       string                 `json:"group"`
 	At          time.Time              `json:"at"`
@@ -35,8 +35,8 @@ type Explanation struct {
 	Missing []error `json:"-"`
 }
 
-// PartitionExplanation is the facts of one partition and the verdict. Offsets and epochs that are not known are -1,
-// times and durations null.
+// PartitionExplanation is the state and diagnosis of one partition of a group. Unknown offsets and epochs are -1;
+// unknown times and durations are nil.
 type PartitionExplanation struct {
 	Topic           string `json:"topic"`
 	Partition       int32  `json:"partition"`
@@ -50,23 +50,23 @@ type PartitionExplanation struct {
 	LogStart         int64 `json:"logStartOffset"`
 	HighWatermark    int64 `json:"highWatermark"`
 	LastStableOffset int64 `json:"lastStableOffset"`
-	// ResolvedEpoch and EpochEnd are what the leader says of the committed epoch.
+	// ResolvedEpoch and EpochEnd are the OffsetForLeaderEpoch result for the committed epoch.
 	ResolvedEpoch int32 `json:"epochAnswered"`
 	EpochEnd      int64 `json:"epochEndOffset"`
 
 	LogStartTime *time.Time `json:"logStartTime"`
-	NextTime     *time.Time `json:"nextRecordTime"` // of the first record that is not consumed
-	LogEndTime   *time.Time `json:"logEndTime"`     // the largest
+	NextTime     *time.Time `json:"nextRecordTime"` // timestamp of the first unconsumed record
+	LogEndTime   *time.Time `json:"logEndTime"`     // max timestamp
 
 	Lag       int64    `json:"lag"`        // records to the high watermark, from the log start if the commit is below it
-	StableLag int64    `json:"stableLag"`  // to the last stable offset
+	StableLag int64    `json:"stableLag"`  // records to the last stable offset
 	LagTime   *Seconds `json:"lagSeconds"` // age of the first record that is not consumed
-	// UntilRetention is when, at the earliest, retention takes the record at the commit.
+	// UntilRetention is the minimum time until retention deletes the record at the committed offset.
 	UntilRetention *Seconds `json:"untilRetentionSeconds"`
-	ProduceRate    *float64 `json:"producedPerSecond"` // with --watch, since the look before
+	ProduceRate    *float64 `json:"producedPerSecond"` // records per second since the previous Explain call
 	ConsumeRate    *float64 `json:"consumedPerSecond"`
 
-	// OpenTransactionFrom is where the first open transaction begins, and OpenProducer whose it is.
+	// OpenTransactionFrom and OpenProducer are the first offset and producer ID of the oldest open transaction.
 	OpenTransactionFrom int64  `json:"openTransactionFrom"`
 	OpenProducer        int64  `json:"openTransactionProducerId"`
 	OpenTransactionalID string `json:"openTransactionalId,omitempty"`
@@ -79,18 +79,18 @@ type PartitionExplanation struct {
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
 
-	events    []*ledger.Event // of this log, and of this group on it
+	events    []*ledger.Event // about this partition, excluding other groups
 	removed   *ledger.Event   // the last removal of the committed offset, or nil
 	topicGone bool
-	problem   string // of the partition, as the broker named it
+	problem   string // partition error from Metadata
 	retention retentionPolicy
-	size      int64 // bytes of the leader's log, -1
+	size      int64 // bytes on the leader; -1 if unknown
 }
 
-// Seconds is a duration that JSON holds in seconds.
+// Seconds is a duration that is encoded in JSON as seconds.
 type Seconds time.Duration
 
-// MarshalJSON is the whole seconds.
+// MarshalJSON encodes s as whole seconds.
 func (s Seconds) MarshalJSON() ([]byte, error) {
 	return strconv.AppendInt(nil, int64(time.Duration(s)/time.Second), 10), nil
 }
@@ -137,7 +137,7 @@ func (e *Explainer) Explain(ctx context.Context) (Explanation, error) {
 	return x, nil
 }
 
-// explain gathers the facts. What the caller has no right to see, or the brokers do not tell, is left out.
+// explain collects the state of a group, omitting data that is unavailable or that the caller may not see.
 func explain(ctx context.Context, client *kgo.Client, group string, events []*ledger.Event, since time.Duration) (Explanation, error) {
 	now := time.Now()
 	what, adm := "explain group "+group, kadm.NewClient(client)
@@ -185,7 +185,7 @@ func newPartitionExplanation(at kafka.TopicPartition, offset int64, epoch int32,
 	}
 }
 
-// membersOf describes a group of either protocol, and says whose each partition is.
+// membersOf describes a classic or KIP-848 group, and returns the owner's member ID for each assigned partition.
 func membersOf(ctx context.Context, adm *kadm.Client, what, group string) (Explanation, map[kafka.TopicPartition]string, error) {
 	x := Explanation{Group: group, Members: []GroupMember{}, Partitions: []PartitionExplanation{}}
 	owner := map[kafka.TopicPartition]string{}
@@ -226,7 +226,7 @@ func membersOf(ctx context.Context, adm *kadm.Client, what, group string) (Expla
 	return x, owner, nil
 }
 
-// queryLeaders fills in what leaders say.
+// queryLeaders fills in offsets, epochs, retention and transactions from the partition leaders.
 func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now time.Time) error {
 	if len(x.Partitions) == 0 {
 		return nil
@@ -247,7 +247,7 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 	if err != nil {
 		return WrapError(what, err)
 	}
-	// Topics that are gone would spoil the other questions.
+	// A deleted topic would fail the requests below.
 	topics = slices.DeleteFunc(topics, func(name string) bool { return details[name].Err != nil })
 	var starts, ends, stable, newest, recent kadm.ListedOffsets
 	var epochs kadm.OffsetsForLeaderEpochs
@@ -261,7 +261,7 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 				delete(set, name)
 			}
 		}
-		// What an error leaves open is said of the partition it concerns.
+		// Errors leave values unknown, which is reported per partition.
 		var all errgroup.Group
 		all.Go(func() error { starts, _ = ListOffsets(ctx, adm.ListStartOffsets, topics...); return nil })
 		all.Go(func() error { ends, _ = ListOffsets(ctx, adm.ListEndOffsets, topics...); return nil })
@@ -330,7 +330,7 @@ func (x *Explanation) queryLeaders(ctx context.Context, client *kgo.Client, now 
 	return nil
 }
 
-// countRecent compares what was written lately to this partition and to the others of its topic.
+// countRecent sets Recent and RecentElsewhere.
 func (p *PartitionExplanation) countRecent(from, to map[int32]kadm.ListedOffset) {
 	var sum, others int64
 	for id, start := range from {
@@ -370,7 +370,7 @@ func (x *Explanation) nameTransactions(ctx context.Context, adm *kadm.Client) {
 	if producers == nil {
 		return
 	}
-	listed, _ := adm.ListTransactions(ctx, producers, nil) // without it there is still the producer id
+	listed, _ := adm.ListTransactions(ctx, producers, nil) // on error only the producer ID is reported
 	for _, txn := range listed {
 		for i := range x.Partitions {
 			if p := &x.Partitions[i]; p.OpenProducer == txn.ProducerID {
@@ -380,7 +380,7 @@ func (x *Explanation) nameTransactions(ctx context.Context, adm *kadm.Client) {
 	}
 }
 
-// retentionPolicy is a topic's rules, -1 for no limit.
+// retentionPolicy holds a topic's retention settings. -1 means unlimited.
 type retentionPolicy struct {
 	deletes   bool
 	ms, bytes int64

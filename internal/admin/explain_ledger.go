@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// Remark is something that happened to a group and that its offsets do not show, or not any more.
+// Remark is a past incident that the group's current offsets do not show.
 type Remark struct {
 	Time   time.Time `json:"time"`
 	What   string    `json:"what"`
@@ -20,7 +20,7 @@ type Remark struct {
 // maxRetainedEvents limits the events that an Explainer retains between calls.
 const maxRetainedEvents = 200_000
 
-// addRemoved adds the partitions whose committed offsets were removed: without them an expired group is no group at all.
+// addRemoved adds the partitions whose committed offsets were removed, so that an expired group can be explained.
 func (x *Explanation) addRemoved(events []*ledger.Event, since time.Time) {
 	listed, gone := map[kafka.TopicPartition]bool{}, len(x.Partitions) == 0
 	for _, p := range x.Partitions {
@@ -33,7 +33,8 @@ func (x *Explanation) addRemoved(events []*ledger.Event, since time.Time) {
 	}
 }
 
-// applyEvents picks the events that bear on the group. Those before since count only as causes of how a partition stands.
+// applyEvents selects the events relevant to the group. Events before since are not listed, but can still be cited as
+// causes.
 func (x *Explanation) applyEvents(events []*ledger.Event, since time.Time) {
 	clients, read := map[string]bool{}, map[kafka.TopicPartition]bool{}
 	for _, m := range x.Members {
@@ -78,40 +79,40 @@ func (p *PartitionExplanation) last(kind ledger.Kind) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == kind })
 }
 
-// remarkOnResets tells the jumps that are over: whoever is paged comes after the consumer has reset and committed again.
+// remarkOnResets reports past offset resets. By the time an operator looks, the consumer has usually committed again.
 func (x *Explanation) remarkOnResets(p *PartitionExplanation, clients map[string]bool) {
 	name := fmt.Sprintf("%s-%d", p.Topic, p.Partition)
 	if e := lastEvent(p.events, func(e *ledger.Event) bool { return e.Kind == ledger.OutOfRange && clients[e.Actor] }); e != nil {
 		fetch := ledger.Decode[ledger.OutOfRangeInfo](e)
 		offset := fetch.Offset
-		why, advice := p.truncationCause(offset), "commit with leader epochs: a consumer then goes on where the log was cut, and does not reset"
+		why, advice := p.truncationCause(offset), "commit with leader epochs, so that consumers resume at the truncation offset instead of resetting"
 		if offset < fetch.LogStart {
-			why, advice = p.deletionCause(offset), "keep records for longer than consumers may be away; auto.offset.reset=none makes this an error instead of a jump"
+			why, advice = p.deletionCause(offset), "set retention longer than the longest consumer downtime; auto.offset.reset=none raises an error instead of skipping records"
 		}
-		x.addRemark(e, advice, "%s: %s asked for offset %d when the log was [%d, %d), so auto.offset.reset decided where it went on%s",
+		x.addRemark(e, advice, "%s: %s requested offset %d when the log was [%d, %d), so auto.offset.reset was applied%s",
 			name, e.Actor, offset, fetch.LogStart, fetch.LogEnd, why)
 	}
 	if e := p.last(ledger.CommitMovedBack); e != nil {
 		moved := ledger.Decode[ledger.CommitMovedBackInfo](e)
-		x.addRemark(e, "unless a reset or a truncation came just before, look for a seek in the program, or somebody's reset-offsets",
+		x.addRemark(e, "unless this followed a reset or truncation, look for a seek in the application or a reset-offsets command",
 			"%s: %s moved the committed offset back from %d to %d", name, e.Actor, moved.From, moved.To)
 	}
 	if e := p.last(ledger.UncleanElection); e != nil {
 		why := "with unclean.leader.election.enable=false a partition waits for a replica that is in sync"
-		// The request is told when it is answered, by another node: just before the election, or just after.
+		// Another node records the request when it responds, which can be shortly before or after the election.
 		if requested := lastEvent(p.events, func(a *ledger.Event) bool {
 			return a.Reason == ledger.UncleanElectionRequested && a.Time.Sub(e.Time).Abs() < time.Minute
 		}); requested != nil {
-			why = requested.Actor + " asked for this election, which no setting prevents"
+			why = requested.Actor + " requested this election, which no setting prevents"
 		}
 		x.addRemark(e, fmt.Sprintf("stele partition history %s %d; %s", p.Topic, p.Partition, why),
-			"%s: broker %d was elected though it was not in sync: whatever had been written from offset %d on is lost, and those offsets are used again", name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
+			"%s: broker %d was elected though it was not in sync: records from offset %d on are lost, and their offsets are reused", name, e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 	}
 	if e := p.last(ledger.ISRChange); e != nil && e.Warning {
 		x.addRemark(e, "nothing new can be read until a replica is back: stele topic describe "+p.Topic, "%s: %s (%s)", name, e.Message, e.Cause)
 	}
 	if e := p.removed; e != nil && p.CommittedOffset >= 0 {
-		x.addRemark(e, "whoever consumed next began by auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
+		x.addRemark(e, "the next consumer started according to auto.offset.reset", "%s: the committed offset %d was removed: %s", name, ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, e.Cause)
 	}
 }
 
@@ -121,8 +122,8 @@ func (x *Explanation) remarkOnMembers() {
 		reason       ledger.Reason
 		what, advice string
 	}{
-		{ledger.PollTimeout, "polled too slowly", "handling one poll's records takes longer than max.poll.interval.ms: raise that, or lower max.poll.records; what was not committed is consumed again"},
-		{ledger.SessionTimeout, "fell silent", "look for a crash, a long pause or a network fault on that host; what was not committed is consumed again"},
+		{ledger.PollTimeout, "polled too slowly", "processing one poll takes longer than max.poll.interval.ms: raise it or lower max.poll.records; uncommitted records are redelivered"},
+		{ledger.SessionTimeout, "stopped heartbeating", "look for a crash, a long pause or a network fault on that host; uncommitted records are redelivered"},
 	} {
 		left := slices.DeleteFunc(slices.Clone(x.Events), func(e *ledger.Event) bool {
 			return e.Kind != ledger.MemberLeft || e.Reason != trouble.reason
@@ -134,7 +135,7 @@ func (x *Explanation) remarkOnMembers() {
 	}
 }
 
-// remarkOnDisks tells of log directories whose last word was a warning.
+// remarkOnDisks reports log directories whose latest event is a warning.
 func (x *Explanation) remarkOnDisks() {
 	seen := map[string]bool{}
 	for _, e := range slices.Backward(x.Events) {
@@ -144,14 +145,14 @@ func (x *Explanation) remarkOnDisks() {
 			continue
 		}
 		if seen[where] = true; e.Warning {
-			x.addRemark(e, "stele cluster log-dirs shows its state and what takes the room; log.dir.reserve.bytes says how much is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
+			x.addRemark(e, "stele cluster log-dirs shows its state and disk usage; log.dir.reserve.bytes sets the space that is kept free", "%s: %s (%s)", where, e.Message, e.Cause)
 		}
 	}
 }
 
-// deletionCause is the end of a sentence that says what took an offset from the start of the log; "" if that is not known.
+// deletionCause returns a clause that explains why the log start offset passed offset, or "" if unknown.
 func (p *PartitionExplanation) deletionCause(offset int64) string {
-	for _, e := range p.events { // the first is the leader's, as a rule: followers only follow
+	for _, e := range p.events { // the first match is normally the leader's
 		if moved := ledger.Decode[ledger.LogStartInfo](e); e.Kind == ledger.LogStart && moved.From <= offset && offset < moved.To {
 			return fmt.Sprintf("; offset %d was deleted at %s (cause: %s)", offset, display.Time(&e.Time), e.Cause)
 		}
@@ -159,14 +160,14 @@ func (p *PartitionExplanation) deletionCause(offset int64) string {
 	return ""
 }
 
-// uncleanElectionBelow is the last unclean election whose winner's log ended below an offset, or nil.
+// uncleanElectionBelow returns the last unclean election whose winner's log ended below offset, or nil.
 func (p *PartitionExplanation) uncleanElectionBelow(offset int64) *ledger.Event {
 	return lastEvent(p.events, func(e *ledger.Event) bool {
 		return e.Kind == ledger.UncleanElection && ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset < offset
 	})
 }
 
-// truncationCause is as whoDeleted, for the end of the log.
+// truncationCause returns a clause that names the election which truncated offset, or "" if unknown.
 func (p *PartitionExplanation) truncationCause(offset int64) string {
 	e := p.uncleanElectionBelow(offset)
 	if e == nil {
@@ -175,29 +176,30 @@ func (p *PartitionExplanation) truncationCause(offset int64) string {
 	return fmt.Sprintf("; an unclean election at %s made broker %d the leader, whose log ended at %d", display.Time(&e.Time), e.Node, ledger.Decode[ledger.UncleanElectionInfo](e).EndOffset)
 }
 
-// diagnoseFromEvents finds what no API shows: an offset that is gone, and a cut below a commit that cannot be checked.
+// diagnoseFromEvents detects a removed offset, or a truncation below a commit without an epoch; no API shows either. It
+// reports whether it set a finding.
 func (p *PartitionExplanation) diagnoseFromEvents() bool {
 	if e := p.removed; e != nil && p.CommittedOffset < 0 {
 		p.setFinding(FindingRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s", ledger.Decode[ledger.OffsetRemovedInfo](e).Offset, display.Time(&e.Time), e.Cause), "")
 		if !p.topicGone {
-			p.Advice = "consumers begin by auto.offset.reset, and so skip or repeat records; choose the place with stele group reset-offsets before they start"
+			p.Advice = "consumers will apply auto.offset.reset and may skip or repeat records; run stele group reset-offsets before they start"
 			if e.Reason == ledger.TopicDeleted {
 				p.Verdict += "; the topic of that name that exists now is a new one, with other records"
 			}
 		}
 		return true
 	}
-	// The group's last word on this log: if that came after the election, the commit is of the new history.
+	// If the group's last event on this partition follows the election, the commit refers to the new log.
 	cut, commit := p.uncleanElectionBelow(p.CommittedOffset), lastEvent(p.events, func(e *ledger.Event) bool { return e.Group != "" })
 	if p.CommittedEpoch >= 0 || p.CommittedOffset < p.LogStart || p.HighWatermark < 0 || cut == nil || commit == nil || commit.Time.After(cut.Time) {
 		return false
 	}
 	// Not every commit is an event: one at another offset may have been made after the election.
-	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated, "the log was cut below it"
+	end, finding, below := ledger.Decode[ledger.UncleanElectionInfo](cut).EndOffset, FindingTruncated, "the log was truncated below it"
 	if ledger.Decode[ledger.EpochlessCommitInfo](commit).Offset != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
-		finding, below = FindingMaybeTruncated, "if it was made before this election, the log was cut below it"
+		finding, below = FindingMaybeTruncated, "if it was made before this election, the log was truncated below it"
 	}
-	next := fmt.Sprintf("no consumer can notice that: it goes on at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
+	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d", p.CommittedOffset, end, p.CommittedOffset-1)
 	if p.CommittedOffset > p.HighWatermark {
 		next = "a consumer is out of range and resets by auto.offset.reset"
 	}

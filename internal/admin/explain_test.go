@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// What each set of facts comes to, and what it says; the group's verdict counts them from the worst down.
+// Each partition state yields its finding and text. The group verdict counts the findings by severity.
 func TestExplainVerdicts(t *testing.T) {
 	t.Parallel()
 	now := time.UnixMilli(1_700_000_000_000)
@@ -44,7 +44,7 @@ func TestExplainVerdicts(t *testing.T) {
 		"transaction":    {func(p *PartitionExplanation) { p.LastStableOffset, p.OpenTransactionFrom, p.OpenProducer = 50, 50, 77 }, FindingTransaction, "producer id 77 is open from 50 on"},
 		"catching up":    {func(p *PartitionExplanation) { p.ProduceRate, p.ConsumeRate = rate(5), rate(10) }, FindingBehind, "caught up in 10s"},
 		"falling behind": {func(p *PartitionExplanation) { p.ProduceRate, p.ConsumeRate = rate(10), rate(5) }, FindingBehind, "it falls behind"},
-		"stuck":          {func(p *PartitionExplanation) { p.ProduceRate, p.ConsumeRate = rate(10), rate(0) }, FindingBehind, "it stands still"},
+		"stuck":          {func(p *PartitionExplanation) { p.ProduceRate, p.ConsumeRate = rate(10), rate(0) }, FindingBehind, "no progress"},
 		"another's":      {func(p *PartitionExplanation) { p.MemberID = "" }, FindingUnassigned, "no member has this partition"},
 		"no epoch":       {func(p *PartitionExplanation) { p.CommittedEpoch, p.ResolvedEpoch, p.EpochEnd = -1, -1, -1 }, FindingBehind, "cannot be checked"},
 	} {

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// What a partition comes to, from the worst down. Consumers that are running know better than their last commit does,
-// and are told by their own events; this is what the next owner of the partition would find.
+// Values of PartitionExplanation.Finding, most severe first. They describe the committed offset, where the partition's
+// next owner would start; a running consumer may be further ahead.
 const (
 	FindingTopicGone      = "topic-gone"
 	FindingUnavailable    = "unavailable"
@@ -34,7 +34,7 @@ const (
 
 var findingsBySeverity = []string{FindingTopicGone, FindingUnavailable, FindingTruncated, FindingMaybeTruncated, FindingRemoved, FindingEpochUnknown, FindingBelowLogStart, FindingAboveLogEnd, FindingAtRisk, FindingHistory, FindingUnassigned, FindingTransaction, FindingHot, FindingNoCommit, FindingBehind, FindingUnchecked, FindingFine}
 
-// riskTime is how near retention may come to records that are not consumed before it is said.
+// riskTime is the time until deletion below which unconsumed records are reported as at risk.
 const riskTime = time.Hour
 
 // A partition is hot when it is at least hotLag records behind, and got hotFactor times as many as the others within recentTime.
@@ -44,7 +44,8 @@ const (
 	recentTime = 15 * time.Minute
 )
 
-// atRisk says whether retention is near: within riskTime, or within half of a retention.ms that is short anyway.
+// atRisk reports whether retention may delete unconsumed records within riskTime or half of retention.ms, whichever is
+// shorter.
 func (p *PartitionExplanation) atRisk() bool {
 	near := riskTime
 	if p.retention.ms >= 0 && p.retention.ms/2 < near.Milliseconds() {
@@ -53,7 +54,7 @@ func (p *PartitionExplanation) atRisk() bool {
 	return p.UntilRetention != nil && time.Duration(*p.UntilRetention) < near
 }
 
-// measure computes lags and what retention leaves.
+// measure computes the lags and the time until retention.
 func (p *PartitionExplanation) measure(now time.Time) {
 	if p.CommittedOffset < 0 || p.HighWatermark < 0 {
 		return
@@ -76,8 +77,8 @@ func (p *PartitionExplanation) measure(now time.Time) {
 	}
 }
 
-// untilRetention is when retention takes the first record that is not consumed, at the earliest: segments go whole, by
-// their newest record. By size it follows from the rate at which the log was written.
+// untilRetention returns the time until retention may delete the first unconsumed record. It is a lower bound, because
+// whole segments are deleted. Size-based retention is extrapolated from the log's average write rate.
 func (p *PartitionExplanation) untilRetention(now time.Time) (left time.Duration, ok bool) {
 	if !p.retention.deletes || p.CommittedOffset < p.LogStart || p.Lag <= 0 {
 		return 0, false
@@ -98,7 +99,7 @@ func (p *PartitionExplanation) untilRetention(now time.Time) (left time.Duration
 	return left, ok
 }
 
-// rates measures producers and consumers since an earlier look.
+// rates computes the produce and consume rates since an earlier explanation.
 func (x *Explanation) rates(before *Explanation) {
 	span := x.At.Sub(before.At).Seconds()
 	for i := range x.Partitions {
@@ -119,7 +120,7 @@ func (x *Explanation) rates(before *Explanation) {
 	}
 }
 
-// diagnose says what the facts come to, of each partition and of the group: the worst of them.
+// diagnose sets the finding of each partition and summarizes them in the group's verdict.
 func (x *Explanation) diagnose() {
 	counts := map[string]int{}
 	for i := range x.Partitions {
@@ -135,7 +136,7 @@ func (x *Explanation) diagnose() {
 	}
 	switch {
 	case len(x.Partitions) == 0 && len(x.Members) == 0:
-		x.Verdict = "no member and no committed offset: the group expired, or never began"
+		x.Verdict = "no member and no committed offset: the group has expired or was never used"
 	case len(x.Partitions) == 0:
 		x.Verdict = fmt.Sprintf("%d members, and no partition is assigned or committed: their subscription may match no topic", len(x.Members))
 	case counts[FindingFine] == len(x.Partitions) && len(x.Remarks) > 0:
@@ -161,50 +162,50 @@ func (p *PartitionExplanation) diagnose(members bool) {
 	p.diagnoseProgress(members)
 }
 
-// diagnosePosition says what is wrong with the commit, if something is.
+// diagnosePosition sets a finding and returns true if the committed offset is missing, invalid or cannot be checked.
 func (p *PartitionExplanation) diagnosePosition() bool {
 	switch {
 	case p.topicGone:
-		p.setFinding(FindingTopicGone, "the topic or the partition does not exist any more; the commit was left behind", fmt.Sprintf("if that is as it should be: stele group delete, or let it expire; a new topic %s would not begin at this offset", p.Topic))
+		p.setFinding(FindingTopicGone, "the topic or the partition does not exist any more; the commit was left behind", fmt.Sprintf("if this is intended, run stele group delete or let the offset expire; a new topic %s would not start at this offset", p.Topic))
 	case p.Leader < 0 || p.HighWatermark < 0 || p.LogStart < 0:
-		cause := "its leader does not answer"
+		cause := "its leader does not respond"
 		if p.Leader < 0 {
 			cause = "no leader"
 		}
 		if p.problem != "" {
 			cause += " (" + p.problem + ")"
 		}
-		p.setFinding(FindingUnavailable, cause+": nobody can read or write it", fmt.Sprintf("stele topic describe %s shows its replicas; start their nodes", p.Topic))
+		p.setFinding(FindingUnavailable, cause+": the partition cannot be read or written", fmt.Sprintf("stele topic describe %s shows its replicas; start their nodes", p.Topic))
 	case p.CommittedOffset < 0:
-		p.setFinding(FindingNoCommit, "nothing is committed: whoever begins does so by auto.offset.reset", "")
+		p.setFinding(FindingNoCommit, "nothing is committed: consumers start according to auto.offset.reset", "")
 		if p.MemberID != "" {
-			p.Verdict = "assigned, and nothing is committed yet: it began, and begins again, by auto.offset.reset"
+			p.Verdict = "assigned, and nothing is committed yet: after a restart the consumer applies auto.offset.reset again"
 		}
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.EpochEnd < p.CommittedOffset:
-		p.setFinding(FindingTruncated, fmt.Sprintf("records below the commit were cut, by an election that was not clean: the log differs from %d on or below, %s before the commit", p.EpochEnd, display.Plural(int(p.CommittedOffset-p.EpochEnd), "record")),
-			fmt.Sprintf("the stele and Java consumers go on at %d; what they processed of %d to %d is no longer in the log, other records have those offsets", p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
+		p.setFinding(FindingTruncated, fmt.Sprintf("an unclean election truncated records below the commit: the log differs from %d on or below, %s before the commit", p.EpochEnd, display.Plural(int(p.CommittedOffset-p.EpochEnd), "record")),
+			fmt.Sprintf("the stele and Java consumers resume at %d; the records they processed at %d to %d are gone, and those offsets are reused", p.EpochEnd, p.EpochEnd, p.CommittedOffset-1))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch < 0 && p.CommittedEpoch > p.LeaderEpoch && p.LeaderEpoch >= 0:
-		p.setFinding(FindingEpochUnknown, fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was made anew, or the commit is another cluster's", p.CommittedEpoch, p.LeaderEpoch),
-			"consumers reset by auto.offset.reset; set the place with stele group reset-offsets")
+		p.setFinding(FindingEpochUnknown, fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was recreated, or the commit comes from another cluster", p.CommittedEpoch, p.LeaderEpoch),
+			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets")
 	case p.CommittedOffset < p.LogStart:
 		p.setFinding(FindingBelowLogStart, fmt.Sprintf("%s from %d to %d were deleted before they were consumed: the log starts at %d", display.Plural(int(p.LogStart-p.CommittedOffset), "record"), p.CommittedOffset, p.LogStart-1, p.LogStart),
 			fmt.Sprintf("consumers reset by auto.offset.reset: earliest goes to %d, latest skips %s more; lengthen retention.ms or retention.bytes of %s, or consume faster", p.LogStart, display.Plural(int(p.HighWatermark-p.LogStart), "record"), p.Topic))
 		p.Verdict += p.deletionCause(p.CommittedOffset)
 	case p.CommittedOffset > p.HighWatermark && (p.CommittedEpoch < 0 || p.ResolvedEpoch < 0):
-		p.setFinding(FindingAboveLogEnd, fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch to find out why: the log was cut or made anew, or the offset is another's", display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
+		p.setFinding(FindingAboveLogEnd, fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset belongs to another log", display.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
 			"consumers reset by auto.offset.reset; commit with epochs (records or positions, not bare offsets)")
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.ResolvedEpoch < p.CommittedEpoch:
-		p.setFinding(FindingHistory, fmt.Sprintf("the leader knows no epoch %d, and has records of epoch %d up to %d instead: if records of epoch %d were consumed, others stand in their place", p.CommittedEpoch, p.ResolvedEpoch, p.EpochEnd, p.CommittedEpoch),
-			"compare what was consumed with the log below the commit; no client can tell by itself")
+		p.setFinding(FindingHistory, fmt.Sprintf("the leader knows no epoch %d, and has records of epoch %d up to %d instead: any consumed records of epoch %d have been replaced", p.CommittedEpoch, p.ResolvedEpoch, p.EpochEnd, p.CommittedEpoch),
+			"compare the consumed records with the log below the commit; clients cannot detect this")
 	default:
 		return false
 	}
 	return true
 }
 
-// diagnoseProgress says how a commit that is right gets on.
+// diagnoseProgress sets the finding for a valid committed offset, based on its lag.
 func (p *PartitionExplanation) diagnoseProgress(members bool) {
 	behind := display.Plural(int(p.Lag), "record") + " behind"
 	if p.LagTime != nil && p.Lag > 0 {
@@ -224,7 +225,7 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			p.Advice = "have that producer commit or abort, or wait for its transaction.timeout.ms; stele txn describe shows since when it is open"
 		}
 	case p.Lag > 0 && p.MemberID == "" && members:
-		p.setFinding(FindingUnassigned, behind+"; no member has this partition", "do the members subscribe to "+p.Topic+"? stele group describe shows what each has")
+		p.setFinding(FindingUnassigned, behind+"; no member has this partition", "do the members subscribe to "+p.Topic+"? stele group describe shows their assignments")
 	case p.Lag > 0 && p.MemberID == "":
 		p.setFinding(FindingUnassigned, behind+"; no member consumes", "start its consumers")
 	case p.Lag >= hotLag && p.RecentElsewhere >= 0 && p.Recent >= max(hotLag, hotFactor*p.RecentElsewhere):
@@ -236,17 +237,17 @@ func (p *PartitionExplanation) diagnoseProgress(members bool) {
 			p.Verdict += fmt.Sprintf("; %.0f/s are written, %.0f/s consumed", *p.ProduceRate, *p.ConsumeRate)
 			switch gain := *p.ConsumeRate - *p.ProduceRate; {
 			case *p.ConsumeRate == 0:
-				p.Verdict += ": it stands still"
-				p.Advice = "is the consumer stuck at a record, or slow to commit? its log says"
+				p.Verdict += ": no progress"
+				p.Advice = "check the consumer's log: it may be stuck on a record or slow to commit"
 			case gain > 0:
 				p.Verdict += ": caught up in " + display.Duration(saturate.Seconds(float64(p.Lag)/gain))
 			default:
 				p.Verdict += ": it falls behind"
-				p.Advice = "more members (there are as many as partitions at most), or less work for each record"
+				p.Advice = "add members (at most one per partition), or reduce the processing time per record"
 			}
 		}
 	case p.CommittedEpoch < 0:
-		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: a cut of the log below it would go unnoticed", "commit records or positions, not bare offsets")
+		p.setFinding(FindingUnchecked, "caught up; the commit has no epoch: a truncation below it would go unnoticed", "commit records or positions, not bare offsets")
 	default:
 		p.setFinding(FindingFine, "caught up", "")
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// GroupOffset is a partition that the group committed for or that is assigned to a member. What is not known, or
-// not committed, is -1.
+// GroupOffset is a group's progress on a partition that it has committed or is assigned. Unknown or absent values are
+// -1.
 type GroupOffset struct {
 	Topic           string `json:"topic"`
 	Partition       int32  `json:"partition"`
@@ -27,6 +27,7 @@ type GroupOffset struct {
 	Metadata        string `json:"metadata,omitempty"`
 }
 
+// GroupMember is a member of a consumer group with its assigned partitions by topic.
 type GroupMember struct {
 	MemberID   string             `json:"memberId"`
 	InstanceID string             `json:"instanceId,omitempty"`
@@ -35,6 +36,7 @@ type GroupMember struct {
 	Assigned   map[string][]int32 `json:"assigned"`
 }
 
+// Group is a consumer group with its members and offsets.
 type Group struct {
 	Group       string        `json:"group"`
 	State       string        `json:"state"`
@@ -46,6 +48,7 @@ type Group struct {
 	Missing []error `json:"-"`
 }
 
+// DescribeGroup describes a classic or KIP-848 group. It fails if the group does not exist.
 func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, error) {
 	what := "describe group " + group
 	x, owner, err := membersOf(ctx, adm, what, group)
@@ -101,7 +104,7 @@ func DescribeGroup(ctx context.Context, adm *kadm.Client, group string) (Group, 
 	return view, nil
 }
 
-// classicMembers are the members of a group of the classic protocol, with what each has.
+// classicMembers returns the members of a classic group with their assignments.
 func classicMembers(g kadm.DescribedGroup) []GroupMember {
 	members := []GroupMember{}
 	for _, m := range g.Members {
@@ -119,7 +122,7 @@ func classicMembers(g kadm.DescribedGroup) []GroupMember {
 	return members
 }
 
-// ResetTarget is where a reset moves the offsets of a group to.
+// ResetTarget specifies an offset reset for all partitions of Topics.
 type ResetTarget struct {
 	To      Position
 	Topics  []string
@@ -131,8 +134,7 @@ type offsetTarget struct {
 	LeaderEpoch int32
 }
 
-// targetOffsets turns the wish into an offset per partition, clamped to what the
-// log holds.
+// targetOffsets resolves the target to an offset per partition, clamped to the log's range.
 func targetOffsets(ctx context.Context, adm *kadm.Client, target ResetTarget, committed kadm.OffsetResponses, starts, ends kadm.ListedOffsets) (map[kafka.TopicPartition]offsetTarget, error) {
 	listed, shift, fixed := ends, int64(0), int64(-1)
 	relative := false
@@ -186,12 +188,13 @@ func targetOffsets(ctx context.Context, adm *kadm.Client, target ResetTarget, co
 	return wanted, problem
 }
 
-// Position is a place in a log as a person writes it.
+// Position is an absolute, relative or time-based position in a log.
 type Position struct {
 	Kind  PositionKind
 	Value int64
 }
 
+// PositionKind selects the meaning of Position.Value.
 type PositionKind int
 
 const (

@@ -23,24 +23,25 @@ type LogDir struct {
 	Total  int64  `json:"totalBytes"`
 	Usable int64  `json:"usableBytes"`
 	Size   int64  `json:"sizeBytes"`
-	// DiskSpace is there when the volume fills, or is as good as full.
+	// DiskSpace is set if the volume is filling or nearly full.
 	DiskSpace *wire.DiskSpace `json:"room,omitempty"`
 	Replicas  []Replica       `json:"replicas"`
 }
 
+// Replica is a partition's log in one directory.
 type Replica struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Size      int64  `json:"sizeBytes"`
 }
 
-// volumes are the log directories of all brokers, without their replicas; none when the caller may not see them.
+// volumes returns the brokers' log directories without replicas. The result is empty if the caller is not authorized.
 func volumes(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, error) {
 	views, errs := volumesOfEach(ctx, client, brokers)
 	return views, errors.Join(errs...)
 }
 
-// volumesOfEach asks all brokers at a time: one that does not answer keeps back its own directories only.
+// volumesOfEach queries the brokers concurrently, and returns one error for each broker that fails.
 func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, []error) {
 	found, failure := make([][]LogDir, len(brokers)), make([]error, len(brokers))
 	var requested sync.WaitGroup

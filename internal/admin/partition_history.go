@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// PartitionHistory is how a partition's log came to be what it is. Numbers that are not known are -1.
+// PartitionHistory lists the leader epochs and events of a partition. Unknown numbers are -1.
 type PartitionHistory struct {
 	Topic       string          `json:"topic"`
 	Partition   int32           `json:"partition"`
@@ -29,8 +29,8 @@ type PartitionHistory struct {
 	Missing []error `json:"-"`
 }
 
-// LeaderEpoch is one leader epoch. Offsets and the first record are those of the leader's log as it is now; the rest is
-// from the ledger.
+// LeaderEpoch describes one leader epoch. The offsets (end exclusive) and FirstRecord come from the leader's current
+// log, the other fields from events.
 type LeaderEpoch struct {
 	Epoch       int32      `json:"epoch"`
 	StartOffset int64      `json:"startOffset"`
@@ -42,6 +42,7 @@ type LeaderEpoch struct {
 	Cause       string     `json:"cause,omitempty"`
 }
 
+// DescribeHistory returns the history of a partition. It fails if the partition does not exist.
 func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPartition) (*PartitionHistory, error) {
 	what := fmt.Sprintf("history of %s-%d", at.Topic, at.Partition)
 	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, at.Topic)
@@ -64,7 +65,7 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 		h.Missing = append(h.Missing, reader.Missing)
 	}
 	if err := h.readEpochs(ctx, client, partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
-		h.Gaps = append(h.Gaps, WrapError("ask the leader for the offsets of epochs", err).Error())
+		h.Gaps = append(h.Gaps, WrapError("request epoch end offsets from the leader", err).Error())
 		h.Missing = append(h.Missing, offsetsMissing(at.Topic))
 	}
 	for _, e := range eventsOfLog(events, at) {
@@ -84,7 +85,7 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 	return h, nil
 }
 
-// epoch finds or adds the row of an epoch. It is good until the next call.
+// epoch finds or inserts the entry for an epoch. The pointer is valid until the next call.
 func (h *PartitionHistory) epoch(epoch int32) *LeaderEpoch {
 	i, found := slices.BinarySearchFunc(h.Epochs, epoch, func(v LeaderEpoch, epoch int32) int { return int(v.Epoch - epoch) })
 	if !found {

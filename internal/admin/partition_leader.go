@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// partitionLeader is one partition at its leader, for single questions about its log.
+// partitionLeader sends single-partition requests to a partition's leader.
 type partitionLeader struct {
 	id        kadm.TopicID
 	topic     string
@@ -22,9 +22,9 @@ type partitionLeader struct {
 	leader    int32
 }
 
-var errPartitionOmitted = errors.New("the leader's answer leaves the partition out")
+var errPartitionOmitted = errors.New("the leader's response omits the partition")
 
-// fetch reads batches from an offset on, without waiting for any. The first comes whole even if it is above maxBytes.
+// fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
 func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
 	p.Partition, p.FetchOffset, p.PartitionMaxBytes = at.partition, offset, maxBytes
@@ -39,7 +39,7 @@ func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset 
 	return response.RecordBatches, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// timeOf is the timestamp of the first record at or above an offset, nil when it cannot be read.
+// timeOf returns the timestamp of the first record at or after offset, or nil if it cannot be read.
 func (at partitionLeader) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
 	batches, err := at.fetch(ctx, client, offset, 1)
 	if err != nil {
@@ -71,7 +71,8 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 	return response.Offset, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// endOfEpoch is the newest epoch of the log that is not above the one asked for, and where it ends; -1 for none.
+// endOfEpoch returns the largest epoch that does not exceed the requested one, and its end offset. Both are -1 if there
+// is none.
 func (at partitionLeader) endOfEpoch(ctx context.Context, client *kgo.Client, requested int32) (epoch int32, end int64, err error) {
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
 	p.Partition, p.LeaderEpoch = at.partition, requested

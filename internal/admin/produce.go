@@ -11,13 +11,13 @@ import (
 	"github.com/stelelog/stele/internal/display"
 )
 
-// DiagnoseProduceStall is what keeps records from being written to a topic, "" when nothing is found.
+// DiagnoseProduceStall returns why writes to a topic are blocked, or "" if it finds no cause.
 func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string) string {
 	ctx, cancel := context.WithTimeout(ctx, 2*QueryTimeout)
 	defer cancel()
 	metadata, err := kadm.NewClient(client).Metadata(ctx, topic)
 	if err != nil {
-		return fmt.Sprintf("no answer from the cluster (%v)", err)
+		return fmt.Sprintf("no response from the cluster (%v)", err)
 	}
 	var leaderless []string
 	for _, p := range metadata.Topics[topic].Partitions.Sorted() {
@@ -26,7 +26,7 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 		}
 	}
 	if len(leaderless) > 0 {
-		return fmt.Sprintf("partition %s of %s has no leader; `stele topic describe %s` and `stele cluster log-dirs` say more", strings.Join(leaderless, ", "), topic, topic)
+		return fmt.Sprintf("partition %s of %s has no leader; see `stele topic describe %s` and `stele cluster log-dirs`", strings.Join(leaderless, ", "), topic, topic)
 	}
 	var brokers []Broker
 	for _, b := range metadata.Brokers {
@@ -38,7 +38,7 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 	}
 	for _, d := range dirs {
 		if d.DiskSpace != nil && d.DiskSpace.Level == "reserve" {
-			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes go on by themselves when there is room", d.Dir, d.Broker, display.Bytes(d.Usable))
+			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes resume when space is freed", d.Dir, d.Broker, display.Bytes(d.Usable))
 		}
 	}
 	return ""

@@ -9,22 +9,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Producer is one producer in one partition, as the partition's leader knows it. -1 is what it does not know.
+// Producer is the leader's state for one producer in one partition. Unknown values are -1.
 type Producer struct {
 	Partition        int32 `json:"partition"`
 	ProducerID       int64 `json:"producerId"`
 	Epoch            int16 `json:"epoch"`
 	LastSequence     int32 `json:"lastSequence"`
-	LastTimestamp    int64 `json:"lastTimestamp"` // ms
+	LastTimestamp    int64 `json:"lastTimestamp"` // Unix milliseconds
 	CoordinatorEpoch int32 `json:"coordinatorEpoch"`
 	TxnStartOffset   int64 `json:"transactionStartOffset"`
 }
 
+// TopicProducers lists the active producers of a topic, ordered by partition.
 type TopicProducers struct {
 	Topic     string     `json:"topic"`
 	Producers []Producer `json:"producers"`
 }
 
+// DescribeProducers returns the producers of the partitions, or of all if none is given (KIP-664). With open it
+// returns only those with an open transaction.
 func DescribeProducers(ctx context.Context, adm *kadm.Client, topic string, partitions []int32, open bool) (TopicProducers, error) {
 	what := "describe producers of " + topic
 	details, err := adm.ListTopicsWithInternal(ctx, topic)

@@ -12,13 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Roles of controllers that were tried one by one because none is active.
+// Roles reported for probed controllers when none is active.
 const (
 	roleReachable = "answers"
 	roleMissing   = "missing"
 )
 
-// probeControllers calls the controllers that brokers are configured with one by one, when nobody can say how the quorum stands.
+// probeControllers connects to each configured controller and reports which ones respond.
 func probeControllers(ctx context.Context, client *kgo.Client, clusterID string) []QuorumMember {
 	members := []QuorumMember{}
 	voters := configuredVoters(ctx, client)
@@ -46,7 +46,8 @@ type configuredVoter struct {
 	addr string
 }
 
-// configuredVoters are the controllers that a broker is configured with, bootstrap servers with the id -1; none if that does not say.
+// configuredVoters returns the controllers in a broker's configuration, or nil if it cannot be read. Bootstrap servers
+// have ID -1.
 func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configuredVoter) {
 	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()

@@ -10,17 +10,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// QuotaEntity is whose quotas a command means. A name that was not given is not part of it; of those that were,
-// an empty one stands for the default of its kind.
+// QuotaEntity selects a client quota entity. Only the components listed in Types apply; an empty name means that type's
+// default.
 type QuotaEntity struct {
 	User, ClientID, IP string
-	Types              []string // types, in the order of Kafka's names
+	Types              []string // "user", "client-id" or "ip"
 }
 
 func (q *QuotaEntity) name(kind string) string {
 	return map[string]string{"user": q.User, "client-id": q.ClientID, "ip": q.IP}[kind]
 }
 
+// Entity returns the entity for AlterClientQuotas.
 func (q *QuotaEntity) Entity() kadm.ClientQuotaEntity {
 	var entity kadm.ClientQuotaEntity
 	for _, kind := range q.Types {
@@ -33,6 +34,7 @@ func (q *QuotaEntity) Entity() kadm.ClientQuotaEntity {
 	return entity
 }
 
+// Filter returns the filter for DescribeClientQuotas.
 func (q *QuotaEntity) Filter() []kadm.DescribeClientQuotaComponent {
 	var filter []kadm.DescribeClientQuotaComponent
 	for _, kind := range q.Types {
@@ -45,7 +47,7 @@ func (q *QuotaEntity) Filter() []kadm.DescribeClientQuotaComponent {
 	return filter
 }
 
-// EntityText shows an entity: user=ann,client-id=<default>.
+// EntityText formats an entity, for example user=ann,client-id=<default>.
 func EntityText(entity kadm.ClientQuotaEntity) string {
 	var parts []string
 	for _, part := range entity {
@@ -60,7 +62,7 @@ func EntityText(entity kadm.ClientQuotaEntity) string {
 	return strings.Join(parts, ",")
 }
 
-// awaitQuotas waits, for a second at most, until the broker that is asked has read the change.
+// awaitQuotas waits up to a second until a broker reports the changes.
 func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -16,7 +16,8 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Reassigner carries out plans through Kafka's admin API (KIP-455). It keeps no state: how far a plan is, the cluster tells.
+// Reassigner executes plans through the reassignment APIs (KIP-455). All progress is read from the cluster, so every
+// operation can be repeated.
 type Reassigner struct {
 	client   *kgo.Client
 	adm      *kadm.Client
@@ -32,13 +33,15 @@ func NewReassigner(client *kgo.Client, progress func(line string)) *Reassigner {
 }
 
 const (
-	// The pause between two looks at the progress doubles from the first of these to the second.
+	// The interval between progress polls doubles from minPollInterval to maxPollInterval.
 	minPollInterval, maxPollInterval = 50 * time.Millisecond, 2 * time.Second
-	// stallTimeout is how long the cluster may fail to answer, or show a plan neither done nor moving: brokers hear of
-	// a change a little after the controller has made it.
+	// stallTimeout is how long the cluster may be unreachable, or show a plan as neither done nor moving. Broker
+	// metadata lags behind the controller.
 	stallTimeout = 20 * time.Second
 )
 
+// Execute throttles and starts or resumes a plan. Unless NoWait is set, it waits and returns the result of Verify.
+// Cancelling ctx does not cancel the reassignment.
 func (r *Reassigner) Execute(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	if err := l.check(plan); err != nil {
 		return nil, err
@@ -49,13 +52,13 @@ func (r *Reassigner) Execute(ctx context.Context, l *Layout, plan Plan) (*PlanSt
 	}
 	var req kadm.AlterPartitionAssignmentsReq
 	for _, m := range plan.Partitions {
-		// Also what looks done is asked for, which changes nothing if it is: the layout may be a moment old.
+		// Also submit moves that appear done: the layout may be stale, and repeating a finished move is a no-op.
 		if _, moving := l.moving[m.id()]; !moving && l.state(m) != moveDeleted {
 			req.Assign(m.Topic, m.Partition, m.Replicas)
 		}
 	}
 	if _, err := r.assign(ctx, req); err != nil {
-		return nil, fmt.Errorf("%w; other moves of the plan may have started: `stele partition reassign undo` takes them back", err)
+		return nil, fmt.Errorf("%w; other moves of the plan may have started: `stele partition reassign undo` rolls them back", err)
 	}
 	if r.NoWait {
 		return r.currentStatus(ctx, plan)
@@ -67,7 +70,7 @@ func (r *Reassigner) Execute(ctx context.Context, l *Layout, plan Plan) (*PlanSt
 	return r.Verify(ctx, l, plan)
 }
 
-// assign returns the partitions that were changed, also beside an error. It is no error that a move ended before it could be cancelled.
+// assign sends req and returns the changed partitions, even on error. Cancelling a finished move is not an error.
 func (r *Reassigner) assign(ctx context.Context, req kadm.AlterPartitionAssignmentsReq) (changed kadm.TopicsSet, err error) {
 	responses, err := r.adm.AlterPartitionAssignments(ctx, req)
 	if err != nil {
@@ -83,7 +86,7 @@ func (r *Reassigner) assign(ctx context.Context, req kadm.AlterPartitionAssignme
 	return changed, err
 }
 
-// await tells the progress on standard error, and returns the layout in which the plan is done or has ceased to move.
+// await reports progress until the plan is done or stalled, and returns the last layout.
 func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 	var meter rateMeter
 	moved, reported := time.Now(), ""
@@ -111,13 +114,13 @@ func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, errors.New("interrupted; the cluster goes on copying: run this again to follow it, or `stele partition reassign pause` or `cancel`")
+			return nil, errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
 		case <-time.After(pause):
 		}
 	}
 }
 
-// rateMeter measures how fast the bytes left to copy fall, which takes in what producers add meanwhile.
+// rateMeter measures how fast the remaining bytes decrease, net of newly produced data.
 type rateMeter struct{ samples []rateSample }
 
 type rateSample struct {
@@ -125,7 +128,8 @@ type rateSample struct {
 	at   time.Time
 }
 
-// sample takes a sample, and says what the last few come to: nothing while they span too short a time.
+// sample records the remaining bytes and returns a clause with the rate and estimate, or "" if the samples span too
+// little time.
 func (c *rateMeter) sample(left int64, now time.Time) string {
 	const window = 10
 	c.samples = append(c.samples[max(0, len(c.samples)-window):], rateSample{left, now})
@@ -141,7 +145,8 @@ func (c *rateMeter) sample(left int64, now time.Time) string {
 	return fmt.Sprintf(", %s/s, about %v left", display.Bytes(int64(rate)), saturate.Seconds(float64(left)/rate+1).Truncate(time.Second))
 }
 
-// Verify fails unless the plan is done. If it is, the throttle goes and the new preferred leaders take over.
+// Verify returns the plan's status, with an error unless the plan is done. If it is done, Verify removes the throttle
+// and elects the new preferred leaders.
 func (r *Reassigner) Verify(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	v := l.Status(plan)
 	if err := l.check(plan); err != nil {
@@ -156,7 +161,7 @@ func (r *Reassigner) Verify(ctx context.Context, l *Layout, plan Plan) (*PlanSta
 	return &v, nil
 }
 
-// electPreferred gives leadership to those whom a plan has put first, where they are in sync.
+// electPreferred elects the preferred leaders that the plan changed, if they are in sync.
 func (r *Reassigner) electPreferred(ctx context.Context, plan Plan) error {
 	var due kadm.TopicsSet
 	for _, m := range plan.Partitions {
@@ -179,6 +184,7 @@ func (r *Reassigner) electPreferred(ctx context.Context, plan Plan) error {
 	return nil
 }
 
+// Pause stops replication to the plan's new replicas until Execute or Undo is called. It fails if nothing is moving.
 func (r *Reassigner) Pause(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	plan = l.underWay(plan)
 	if len(l.only(plan, moveCopying).Partitions) == 0 {
@@ -190,6 +196,7 @@ func (r *Reassigner) Pause(ctx context.Context, l *Layout, plan Plan) (*PlanStat
 	return new(l.Status(plan)), nil
 }
 
+// Cancel rolls back the plan's unfinished moves and removes its throttle.
 func (r *Reassigner) Cancel(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	plan = l.underWay(plan)
 	if err := r.cancelMoves(ctx, l, plan); err != nil {
@@ -201,8 +208,8 @@ func (r *Reassigner) Cancel(ctx context.Context, l *Layout, plan Plan) (*PlanSta
 	return r.currentStatus(ctx, plan)
 }
 
-// cancelMoves cancels the moves in progress. That leaves the old replicas in another order, and so with another preferred
-// leader: a second request puts the order back.
+// cancelMoves cancels the moves in progress. Cancellation can reorder the replicas and so change the preferred leader;
+// a second request restores the order.
 func (r *Reassigner) cancelMoves(ctx context.Context, l *Layout, plan Plan) error {
 	var cancel, reorder kadm.AlterPartitionAssignmentsReq
 	for _, m := range l.only(plan, moveCopying).Partitions {
@@ -218,6 +225,7 @@ func (r *Reassigner) cancelMoves(ctx context.Context, l *Layout, plan Plan) erro
 	return errors.Join(rejected, err)
 }
 
+// Undo cancels the plan's unfinished moves and executes the reversed plan.
 func (r *Reassigner) Undo(ctx context.Context, l *Layout, plan Plan) (*PlanStatus, error) {
 	if err := r.cancelMoves(ctx, l, plan); err != nil {
 		return nil, err

@@ -17,30 +17,30 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Layout is where the replicas of some topics are at one moment, and how large they are.
+// Layout is a snapshot of the replica assignments and sizes of some topics.
 type Layout struct {
-	paused     []string               // ids of brokers
-	brokers    map[int32]brokerLayout // those that are running
+	paused     []string               // IDs of brokers with a follower rate of 0
+	brokers    map[int32]brokerLayout // running brokers
 	partitions map[kafka.TopicPartition]partitionLayout
 	moving     map[kafka.TopicPartition]Move // the reassignments in progress, of all topics
 }
 
 type brokerLayout struct {
 	rack   string
-	free   int64 // bytes in its online log directories; -1: unknown
+	free   int64 // usable bytes in online log directories; -1 if unknown
 	closed bool  // all its log directories are offline or cordoned
 }
 
 type partitionLayout struct {
 	leader        int32
 	replicas, isr []int32
-	sizes         map[int32]int64 // bytes, of each replica whose broker has answered
+	sizes         map[int32]int64 // bytes, by responding broker
 }
 
-// brokerQueryTimeout is how long brokers may take to tell the sizes of their replicas.
+// brokerQueryTimeout bounds the queries for replica sizes and throttle rates.
 const brokerQueryTimeout = 10 * time.Second
 
-// Layout asks the cluster about the topics, or about all if none is named. A topic that does not exist is left out.
+// Layout returns the current layout of the topics, or of all topics if none is given. Unknown topics are omitted.
 func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, error) {
 	client := r.client
 	moving, err := listMoves(ctx, client)
@@ -72,7 +72,7 @@ func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, erro
 	return l, nil
 }
 
-// readPauses finds the brokers whose throttled replicas fetch nothing. One that does not answer is not called paused.
+// readPauses finds the brokers whose follower throttle is 0. Unresponsive brokers are skipped.
 func (l *Layout) readPauses(ctx context.Context, client *kgo.Client) {
 	if len(l.moving) == 0 {
 		return
@@ -88,7 +88,7 @@ func (l *Layout) readPauses(ctx context.Context, client *kgo.Client) {
 	slices.Sort(l.paused)
 }
 
-// readSizes leaves unknown what a broker does not tell: replicas must be movable off one that hangs.
+// readSizes reads replica sizes and free space. It ignores failures, so that a hung broker can be drained.
 func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
 	defer cancel()
@@ -107,7 +107,7 @@ func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 			}
 			for _, r := range view.Replicas {
 				if p, ok := l.partitions[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; ok {
-					p.sizes[id] = max(p.sizes[id], r.Size) // a replica that moves between directories is in two
+					p.sizes[id] = max(p.sizes[id], r.Size) // a future replica is listed separately
 				}
 			}
 		}
@@ -115,7 +115,7 @@ func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 	}
 }
 
-// listMoves asks the controller for all reassignments in progress.
+// listMoves returns all reassignments in progress.
 func listMoves(ctx context.Context, client *kgo.Client) (map[kafka.TopicPartition]Move, error) {
 	resp, err := kmsg.NewPtrListPartitionReassignmentsRequest().RequestWith(ctx, client)
 	if err == nil {
@@ -134,7 +134,7 @@ func listMoves(ctx context.Context, client *kgo.Client) (map[kafka.TopicPartitio
 	return moving, nil
 }
 
-// Size is the bytes of a partition at its leader, -1 if that is unknown.
+// Size returns the partition's size on its leader in bytes, or -1 if unknown.
 func (l *Layout) Size(m Move) int64 {
 	p := l.partitions[m.id()]
 	if size, ok := p.sizes[p.leader]; ok {
@@ -143,7 +143,7 @@ func (l *Layout) Size(m Move) int64 {
 	return -1
 }
 
-// bytesToCopy is the bytes of a partition that a broker has yet to copy, as far as they are known.
+// bytesToCopy returns the bytes of a partition that the broker has yet to replicate, or 0 if unknown.
 func (l *Layout) bytesToCopy(m Move, broker int32) int64 {
 	p := l.partitions[m.id()]
 	if slices.Contains(p.isr, broker) {
@@ -152,7 +152,7 @@ func (l *Layout) bytesToCopy(m Move, broker int32) int64 {
 	return max(0, l.Size(m)-p.sizes[broker])
 }
 
-// MoveState is how far the cluster is with one move of a plan.
+// MoveState is the progress of one move.
 type MoveState string
 
 const (
@@ -178,7 +178,7 @@ func (l *Layout) state(m Move) MoveState {
 	case slices.Equal(p.replicas, m.Replicas):
 		return moveCopying
 	case sameBrokers(p.replicas, m.Before), sameBrokers(p.replicas, m.Replicas), sameBrokers(p.replicas, m.brokers()):
-		// The last two are what a broker shows that has not heard yet of the end of a move, or of its cancellation.
+		// The last two occur on a broker that has not yet applied the move's completion or cancellation.
 		return moveNotStarted
 	}
 	return moveSuperseded
@@ -186,7 +186,7 @@ func (l *Layout) state(m Move) MoveState {
 
 func sameBrokers(a, b []int32) bool { return len(a) == len(b) && len(except(a, b...)) == 0 }
 
-// check refuses a plan that would undo what somebody else has done since it was made.
+// check rejects a plan whose partitions have been reassigned since it was made, or have all been deleted.
 func (l *Layout) check(plan Plan) error {
 	for _, m := range plan.Partitions {
 		if l.state(m) == moveSuperseded {
@@ -200,7 +200,7 @@ func (l *Layout) check(plan Plan) error {
 	return nil
 }
 
-// underWay is the plan, or its reverse while it is being undone.
+// underWay returns the reversed plan if an undo is in progress, and otherwise the plan.
 func (l *Layout) underWay(plan Plan) Plan {
 	for _, m := range plan.Partitions {
 		if running, ok := l.moving[m.id()]; ok && slices.Equal(running.Replicas, m.Before) {
@@ -210,13 +210,14 @@ func (l *Layout) underWay(plan Plan) Plan {
 	return plan
 }
 
-// only is the part of a plan that is in one of the states.
+// only returns the plan restricted to moves in the given states.
 func (l *Layout) only(plan Plan, states ...MoveState) Plan {
 	plan.Partitions = slices.DeleteFunc(slices.Clone(plan.Partitions), func(m Move) bool { return !slices.Contains(states, l.state(m)) })
 	return plan
 }
 
-// PlaceTopics is place, after a look for names that are mistyped.
+// PlaceTopics returns moves that bring the layout to the goal. It fails if a topic or drained broker is unknown, or too
+// few brokers remain.
 func (l *Layout) PlaceTopics(topics []string, goal PlacementGoal) ([]Move, error) {
 	for _, topic := range topics {
 		if _, ok := l.partitions[kafka.TopicPartition{Topic: topic, Partition: 0}]; !ok {
@@ -232,7 +233,7 @@ func (l *Layout) PlaceTopics(topics []string, goal PlacementGoal) ([]Move, error
 	return l.place(goal)
 }
 
-// Locate fills in where the partitions are now.
+// Locate sets Before of each move to the current replicas. It fails if a partition does not exist.
 func (l *Layout) Locate(moves []Move) ([]Move, error) {
 	for i, m := range moves {
 		p, ok := l.partitions[m.id()]
@@ -244,7 +245,7 @@ func (l *Layout) Locate(moves []Move) ([]Move, error) {
 	return moves, nil
 }
 
-// InProgress is all reassignments in progress as a plan, whoever started them.
+// InProgress returns all reassignments in progress as a plan.
 func (l *Layout) InProgress() Plan {
 	return Plan{Partitions: slices.SortedFunc(maps.Values(l.moving), compareMoves)}
 }
@@ -253,7 +254,7 @@ func (l *Layout) InProgress() Plan {
 func (l *Layout) CheckIdle(plan Plan) error {
 	for _, m := range plan.Partitions {
 		if _, ok := l.moving[m.id()]; ok {
-			return fmt.Errorf("%s is being reassigned: wait for that or cancel it; `stele partition reassign list` shows how far it is", m)
+			return fmt.Errorf("%s is being reassigned: wait for that or cancel it; `stele partition reassign list` shows its progress", m)
 		}
 	}
 	return nil

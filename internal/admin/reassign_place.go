@@ -9,20 +9,19 @@ import (
 	"github.com/stelelog/stele/internal/display"
 )
 
-// PlacementGoal is what an operator wants of the replicas of some topics. Its parts can be combined.
+// PlacementGoal describes the desired replica placement. Its fields can be combined.
 type PlacementGoal struct {
-	Drain   []int32 // brokers that are to hold none
-	Factor  int     // how many each partition is to have; 0: as many as now
-	Balance bool    // every broker is to hold and to lead about as many as any other
+	Drain   []int32 // brokers to move all replicas off
+	Factor  int     // replication factor; 0 keeps the current one
+	Balance bool    // even out replica and preferred leader counts
 }
 
-// placer finds replicas that meet a goal with few copies, spread over as many racks as it can. It does no IO, and the same
-// layout and goal give the same plan.
+// placer computes a rack-aware assignment that meets a goal with few moves. It is deterministic and does no I/O.
 type placer struct {
 	*Layout
 	eligible []int32         // the brokers that may get replicas, sorted
 	count    map[int32]int   // replicas on each broker, as planned so far
-	bytes    map[int32]int64 // and their size
+	bytes    map[int32]int64 // planned bytes on each broker
 }
 
 // place plans the moves that bring all partitions of a layout to a goal.
@@ -41,7 +40,7 @@ func (l *Layout) place(goal PlacementGoal) ([]Move, error) {
 		}
 		moves = append(moves, m)
 	}
-	// Small partitions first: where there is a choice they are the ones that move.
+	// Prefer to move small partitions.
 	slices.SortFunc(moves, func(a, b Move) int { return cmp.Or(cmp.Compare(l.Size(a), l.Size(b)), compareMoves(a, b)) })
 	for i := range moves {
 		if err := p.fit(&moves[i], goal); err != nil {
@@ -61,7 +60,7 @@ func (p *placer) account(m Move, broker int32, change int) {
 	p.bytes[broker] += int64(change) * max(0, p.Size(m))
 }
 
-// inRack is how many others of the replicas are in a broker's rack.
+// inRack returns the number of other replicas in the broker's rack.
 func (p *placer) inRack(broker int32, replicas []int32) (n int) {
 	rack := p.brokers[broker].rack
 	for _, id := range replicas {
@@ -72,19 +71,19 @@ func (p *placer) inRack(broker int32, replicas []int32) (n int) {
 	return n
 }
 
-// preference orders brokers by how good a place they are next to some replicas, the best first.
+// preference returns a comparator that ranks brokers by rack diversity, then replica count, then bytes.
 func (p *placer) preference(replicas []int32) func(a, b int32) int {
 	return func(a, b int32) int {
 		return cmp.Or(cmp.Compare(p.inRack(a, replicas), p.inRack(b, replicas)), cmp.Compare(p.count[a], p.count[b]), cmp.Compare(p.bytes[a], p.bytes[b]))
 	}
 }
 
-// fit takes a partition off the drained brokers and gives it its number of replicas.
+// fit removes drained brokers from a move and adjusts it to the replication factor.
 func (p *placer) fit(m *Move, goal PlacementGoal) error {
 	factor := cmp.Or(goal.Factor, len(m.Before))
 	m.Replicas = except(m.Replicas, goal.Drain...)
 	for len(m.Replicas) > factor {
-		// Those out of sync go first; the preferred leader stays if it can.
+		// Remove out-of-sync replicas first, and keep the preferred leader if possible.
 		spare := except(m.Replicas, p.partitions[m.id()].isr...)
 		if len(spare) == 0 {
 			spare = m.Replicas[1:]
@@ -107,8 +106,8 @@ func (p *placer) fit(m *Move, goal PlacementGoal) error {
 	return nil
 }
 
-// balanceReplicas moves replicas from fuller brokers to those with at least two fewer. Brokers above their share give first,
-// so that none gives what it would have to get back.
+// balanceReplicas moves replicas to brokers that have at least two fewer. It starts with brokers above the average, to
+// avoid moves that would be reversed later.
 func (p *placer) balanceReplicas(moves []Move) {
 	total := 0
 	for _, id := range p.eligible {
@@ -127,7 +126,8 @@ func (p *placer) balanceReplicas(moves []Move) {
 	}
 }
 
-// moveToEmptierBroker gives the i-th replica to a broker with at least two fewer, unless that crowds a rack.
+// moveToEmptierBroker moves replica i to a broker with at least two fewer replicas, unless that reduces rack diversity.
+// It reports whether it did.
 func (p *placer) moveToEmptierBroker(m Move, i int) bool {
 	from := m.Replicas[i]
 	others := except(m.Replicas, from)
@@ -143,8 +143,8 @@ func (p *placer) moveToEmptierBroker(m Move, i int) bool {
 	return true
 }
 
-// balanceLeaders reorders replicas, which copies nothing, until no partition prefers a leader that leads two more than another
-// of its replicas.
+// balanceLeaders reorders replica lists until no preferred leader leads at least two more partitions than another
+// replica of the partition. No data moves.
 func (p *placer) balanceLeaders(moves []Move) {
 	leads := map[int32]int{}
 	for _, m := range moves {
@@ -164,7 +164,7 @@ func (p *placer) balanceLeaders(moves []Move) {
 	}
 }
 
-// except is a copy of ids without some.
+// except returns a copy of ids without the given values.
 func except(ids []int32, some ...int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(some, id) })
 }

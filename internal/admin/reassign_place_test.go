@@ -14,7 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// layoutOf has a broker for each rack, from id 1 on, and a topic t with a partition of 1 MB, all in sync, for each list of replicas.
+// layoutOf returns a layout with one broker per entry of racks, numbered from 1, and one in-sync 1 MB partition of
+// topic t per replica list.
 func layoutOf(racks []string, partitions ...[]int32) *Layout {
 	l := &Layout{brokers: map[int32]brokerLayout{}, partitions: map[kafka.TopicPartition]partitionLayout{}}
 	for i, rack := range racks {
@@ -26,8 +27,8 @@ func layoutOf(racks []string, partitions ...[]int32) *Layout {
 	return l
 }
 
-// Whatever the layout: a plan has the replicas asked for, all different, none on a drained broker; without balance it copies
-// only what it must, and with it no broker has two replicas more than another.
+// For any layout, a plan has the requested number of distinct replicas and none on a drained broker. Without balancing
+// it moves the minimum; with balancing, replica counts differ by at most one.
 func TestPlacementMeetsItsGoal(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -92,7 +93,7 @@ func TestPlacementChoices(t *testing.T) {
 	}
 }
 
-// The estimate goes by the busiest broker, here the one that sends to two; a disk that is too small and a broker that is down are named.
+// The estimate follows the busiest broker. Insufficient disk space and stopped brokers produce warnings.
 func TestPlanEstimateAndWarnings(t *testing.T) {
 	t.Parallel()
 	l := layoutOf(make([]string, 2), []int32{1})
@@ -114,7 +115,7 @@ func TestThrottleKeepsOtherPartitions(t *testing.T) {
 	}
 }
 
-func TestCopyRates(t *testing.T) {
+func TestRateParsing(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]Rate{"50MB": 50e6, "1.5GiB/s": 3 << 29, "1000": 1000, "2k": 2000, "off": 0, "0": -1, "-1MB": -1, "50Mb": -1, "NaN": -1, "MB": -1} {
 		got := Rate(-1)
@@ -124,7 +125,7 @@ func TestCopyRates(t *testing.T) {
 	}
 }
 
-// A plan that is accepted can be held against a cluster, and is the same when it is saved and read again.
+// An accepted plan can be evaluated against a layout and survives a JSON round trip.
 func FuzzReassignPlan(f *testing.F) {
 	f.Add(`{"version":1,"throttle":5,"partitions":[{"topic":"t","partition":0,"before":[1],"replicas":[1,2],"log_dirs":["any","any"]}]}`)
 	f.Add(`{"partitions":[{"topic":"t","replicas":[]}]}`)
@@ -141,7 +142,7 @@ func FuzzReassignPlan(f *testing.F) {
 	})
 }
 
-func TestAPlanThatCannotBeUndoneIsRefused(t *testing.T) {
+func TestIrreversiblePlanIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, before := range []string{"[1,1]", "[-4]"} {
 		if _, err := ParsePlan([]byte(`{"partitions":[{"topic":"t","replicas":[1],"before":` + before + `}]}`)); err == nil {

@@ -14,15 +14,15 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Plan is the file of kafka-reassign-partitions.sh with two more fields, which that tool ignores: the throttle, and
-// where each partition was before.
+// Plan is the JSON format of kafka-reassign-partitions.sh plus the throttle and the original replicas, which that tool
+// ignores.
 type Plan struct {
 	Version    int    `json:"version"`
 	Throttle   Rate   `json:"throttle,omitempty"`
 	Partitions []Move `json:"partitions"`
 }
 
-// Move takes a partition from some replicas to others. The first of a list is the preferred leader.
+// Move reassigns a partition from Before to Replicas. The first broker of each list is the preferred leader.
 type Move struct {
 	Topic     string   `json:"topic"`
 	Partition int32    `json:"partition"`
@@ -35,8 +35,10 @@ func (m Move) id() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition}
 }
 
+// String returns the partition as TOPIC-PARTITION.
 func (m Move) String() string { return fmt.Sprintf("%s-%d", m.Topic, m.Partition) }
 
+// Added returns the brokers that gain a replica.
 func (m Move) Added() []int32 { return except(m.Replicas, m.Before...) }
 
 func (m Move) brokers() []int32 { return slices.Concat(m.Before, m.Added()) }
@@ -45,13 +47,14 @@ func compareMoves(a, b Move) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
-// NewPlan keeps, in order, the moves that change something.
+// NewPlan returns a plan with the moves sorted and no-ops removed.
 func NewPlan(moves []Move, throttle Rate) Plan {
 	moves = slices.DeleteFunc(append([]Move{}, moves...), func(m Move) bool { return slices.Equal(m.Before, m.Replicas) })
 	slices.SortFunc(moves, compareMoves)
 	return Plan{Version: 1, Throttle: throttle, Partitions: moves}
 }
 
+// Topics returns the plan's distinct topics, sorted.
 func (p Plan) Topics() (names []string) {
 	for _, m := range p.Partitions {
 		names = append(names, m.Topic)
@@ -60,7 +63,7 @@ func (p Plan) Topics() (names []string) {
 	return slices.Compact(names)
 }
 
-// Reversed is the plan that undoes p.
+// Reversed returns the plan that undoes p.
 func (p Plan) Reversed() Plan {
 	p.Partitions = slices.Clone(p.Partitions)
 	for i, m := range p.Partitions {
@@ -69,7 +72,7 @@ func (p Plan) Reversed() Plan {
 	return p
 }
 
-// ParsePlan reads a plan of ours or of Kafka's, which has no Before.
+// ParsePlan parses and validates a JSON plan. In files written for Kafka's tool, Before is empty.
 func ParsePlan(text []byte) (Plan, error) {
 	plan := Plan{Version: 1}
 	if err := json.Unmarshal(text, &plan); err != nil {
@@ -95,24 +98,25 @@ func ParsePlan(text []byte) (Plan, error) {
 	return plan, nil
 }
 
-// isAssignment says whether ids are one or more different broker ids.
+// isAssignment reports whether ids is a non-empty list of distinct broker IDs.
 func isAssignment(ids []int32) bool {
 	distinct := slices.Compact(slices.Sorted(slices.Values(ids)))
 	return len(ids) > 0 && len(distinct) == len(ids) && distinct[0] >= 0
 }
 
-// PlanStatus is a plan held against the cluster: what is left to do, what that costs, and what comes of it.
+// PlanStatus is a plan's progress, remaining work and effect on each broker.
 type PlanStatus struct {
 	Partitions []MoveStatus    `json:"partitions"`
 	Brokers    []*BrokerEffect `json:"brokers"`
 	Done       int             `json:"partitionsDone"`
 	ToCopy     int64           `json:"bytesToCopy"`
 	Throttle   Rate            `json:"throttle,omitempty"`
-	// Seconds is what the busiest broker needs at the throttle, or at assumedRate without one.
+	// Seconds is the estimated time for the busiest broker at the throttle, or at 100 MB/s without one.
 	Seconds  int64    `json:"estimatedSeconds"`
 	Warnings []string `json:"warnings"`
 }
 
+// MoveStatus is a move with its progress.
 type MoveStatus struct {
 	Move
 	State  MoveState `json:"state"`
@@ -120,7 +124,7 @@ type MoveStatus struct {
 	ToCopy int64     `json:"bytesToCopy"`
 }
 
-// BrokerEffect is what a broker has of the plan's topics before and after it, and the bytes that it has yet to move.
+// BrokerEffect is a broker's load before and after a plan, and the bytes that it has yet to transfer.
 type BrokerEffect struct {
 	Broker   int32       `json:"broker"`
 	Before   BrokerShare `json:"before"`
@@ -129,6 +133,7 @@ type BrokerEffect struct {
 	Sends    int64       `json:"sendsBytes"`
 }
 
+// BrokerShare is the load that a layout's partitions put on one broker.
 type BrokerShare struct {
 	Replicas int   `json:"replicas"`
 	Leaders  int   `json:"preferredLeaders"`
@@ -143,10 +148,10 @@ func (s *BrokerShare) add(leads bool, size int64) {
 	}
 }
 
-// assumedRate is for the estimate of a plan without a throttle: about what a gigabit link carries.
+// assumedRate is used to estimate unthrottled plans. It approximates a gigabit link.
 const assumedRate Rate = 100e6
 
-// brokerEffects makes an entry for each broker that is asked for.
+// brokerEffects is keyed by broker ID.
 type brokerEffects map[int32]*BrokerEffect
 
 func (b brokerEffects) of(id int32) *BrokerEffect {
@@ -156,7 +161,7 @@ func (b brokerEffects) of(id int32) *BrokerEffect {
 	return b[id]
 }
 
-// shares counts all partitions of the layout, with those of the plan where it has them.
+// shares returns each broker's load before and after the plan, over all partitions of the layout.
 func (l *Layout) shares(plan Plan) brokerEffects {
 	all := map[kafka.TopicPartition]Move{}
 	for tp, p := range l.partitions {
@@ -177,6 +182,7 @@ func (l *Layout) shares(plan Plan) brokerEffects {
 	return effects
 }
 
+// Status evaluates a plan against the layout.
 func (l *Layout) Status(plan Plan) PlanStatus {
 	v := PlanStatus{Partitions: []MoveStatus{}, Brokers: []*BrokerEffect{}, Warnings: []string{}, Throttle: plan.Throttle}
 	effects, gains := l.shares(plan), map[int32]bool{}
@@ -186,7 +192,7 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 		case move.State == moveDone || move.State == moveDeleted:
 			v.Done++
 		case move.Size < 0:
-			v.Warnings = append(v.Warnings, fmt.Sprintf("%s has no leader that answers: its size is not counted, and nothing is copied without one", m))
+			v.Warnings = append(v.Warnings, fmt.Sprintf("%s has no leader that responds: its size is unknown, and it cannot be replicated", m))
 		default:
 			for _, id := range m.Added() {
 				gains[id] = true
@@ -198,7 +204,7 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 		v.Partitions, v.ToCopy = append(v.Partitions, move), v.ToCopy+move.ToCopy
 	}
 	for _, id := range l.paused {
-		v.Warnings = append(v.Warnings, "copying to broker "+id+" is paused: `stele partition reassign execute` goes on")
+		v.Warnings = append(v.Warnings, "copying to broker "+id+" is paused: `stele partition reassign execute` resumes it")
 	}
 	rate := int64(cmp.Or(plan.Throttle, assumedRate))
 	for _, id := range slices.Sorted(maps.Keys(effects)) {
@@ -214,11 +220,12 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 	return v
 }
 
-// summary is the progress in a line.
+// summary returns the progress as one line.
 func (v PlanStatus) summary() string {
 	return fmt.Sprintf("%d of %s done, %s to copy", v.Done, display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy))
 }
 
+// Estimate describes the expected duration and the rate that it assumes.
 func (v PlanStatus) Estimate() string {
 	took := saturate.Seconds(float64(v.Seconds)).Truncate(time.Second)
 	if v.Throttle == 0 {

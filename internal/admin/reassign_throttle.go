@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/display"
 )
 
-// The settings of a replication throttle (KIP-73): brokers have rates, and topics say for which replicas they hold.
+// Replication throttle settings (KIP-73). Rates are broker configs; replica lists are topic configs.
 const (
 	leaderRateSetting       = "leader.replication.throttled.rate"
 	followerRateSetting     = "follower.replication.throttled.rate"
@@ -22,11 +22,12 @@ const (
 	followerReplicasSetting = "follower.replication.throttled.replicas"
 )
 
-// Rate is a throttle in bytes a second, 0 for none. As a flag it is written 50MB, 1.5GiB/s, 1000000 or off.
+// Rate is a throttle in bytes per second; 0 means none. It can be used as a flag value.
 type Rate int64
 
 var rateUnits = map[string]float64{"": 1, "k": 1e3, "m": 1e6, "g": 1e9, "ki": 1 << 10, "mi": 1 << 20, "gi": 1 << 30}
 
+// Set parses a rate from 1 to 1e15 bytes per second, such as 50MB, 1.5GiB/s or 1000000, or "off".
 func (r *Rate) Set(text string) error {
 	if text == "off" {
 		*r = 0
@@ -37,14 +38,16 @@ func (r *Rate) Set(text string) error {
 	n, err := strconv.ParseFloat(strings.TrimSpace(digits), 64)
 	n *= rateUnits[strings.ToLower(text[len(digits):])]
 	if err != nil || !(n >= 1 && n <= 1e15) {
-		return errors.New("write bytes a second, such as 50MB or 1GiB, or off")
+		return errors.New("expected bytes per second, such as 50MB or 1GiB, or off")
 	}
 	*r = Rate(n)
 	return nil
 }
 
+// Type returns the name of the value in flag help.
 func (r Rate) Type() string { return "rate" }
 
+// String formats the rate, or returns "" for 0.
 func (r Rate) String() string {
 	if r == 0 {
 		return ""
@@ -52,7 +55,7 @@ func (r Rate) String() string {
 	return display.Bytes(int64(r)) + "/s"
 }
 
-// settingTo sets a value, or removes the setting for "".
+// settingTo returns a change that sets a config, or deletes it if value is empty.
 func settingTo(name, value string) kadm.AlterConfig {
 	if value == "" {
 		return kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}
@@ -60,7 +63,7 @@ func settingTo(name, value string) kadm.AlterConfig {
 	return kadm.AlterConfig{Op: kadm.SetConfig, Name: name, Value: &value}
 }
 
-// settingOf is the value of a setting, "" if it has none.
+// settingOf returns the value of a config, or "" if it is not set.
 func settingOf(resource kadm.ResourceConfig, name string) string {
 	for _, c := range resource.Configs {
 		if c.Key == name {
@@ -70,7 +73,7 @@ func settingOf(resource kadm.ResourceConfig, name string) string {
 	return ""
 }
 
-// throttleChanged is the first error of a change of settings.
+// throttleChanged returns the first error in the result of a config change.
 func throttleChanged(responses kadm.AlterConfigsResponses, err error) error {
 	if err != nil {
 		return WrapError("change the throttle", err)
@@ -83,7 +86,7 @@ func throttleChanged(responses kadm.AlterConfigsResponses, err error) error {
 	return nil
 }
 
-// throttle holds the unfinished moves of a plan to its throttle, or frees them if it has none.
+// throttle applies the plan's throttle to its unfinished moves, or removes the throttle if the plan has none.
 func (r *Reassigner) throttle(ctx context.Context, l *Layout, plan Plan) error {
 	if plan.Throttle == 0 {
 		return r.unthrottle(ctx, l, plan)
@@ -95,8 +98,8 @@ func (r *Reassigner) throttle(ctx context.Context, l *Layout, plan Plan) error {
 	return r.markReplicas(ctx, plan, l.only(plan, moveNotStarted, moveCopying))
 }
 
-// halt lets the new replicas of unfinished moves fetch nothing. The leaders' rate stays as it is, so that an old replica
-// that falls out of sync during the pause can come back.
+// halt sets the follower rate of the new replicas to 0. The leader rate is unchanged, so that an existing replica that
+// leaves the ISR during the pause can catch up.
 func (r *Reassigner) halt(ctx context.Context, l *Layout, plan Plan) error {
 	copying := l.only(plan, moveCopying)
 	if err := r.markReplicas(ctx, plan, copying); err != nil {
@@ -105,7 +108,7 @@ func (r *Reassigner) halt(ctx context.Context, l *Layout, plan Plan) error {
 	return r.setRates(ctx, l, copying, Move.Added, settingTo(followerRateSetting, "0"))
 }
 
-// unthrottle frees the replicas of a plan, and removes the rates of its brokers but for those that other moves use.
+// unthrottle removes the plan's throttled replicas, and the rates of its brokers unless other moves use them.
 func (r *Reassigner) unthrottle(ctx context.Context, l *Layout, plan Plan) error {
 	if err := r.markReplicas(ctx, plan, Plan{}); err != nil {
 		return err
@@ -119,14 +122,14 @@ func (r *Reassigner) unthrottle(ctx context.Context, l *Layout, plan Plan) error
 		busy = append(busy, except(m.brokers(), busy...)...)
 	}
 	if len(busy) > 0 {
-		r.progress("brokers that other moves use keep their rates, and a pause: `stele partition throttle` on those plans sets them anew")
+		r.progress("note: brokers used by other moves keep their throttle or pause; change it with `stele partition throttle`")
 	}
 	idle := func(m Move) []int32 { return except(m.brokers(), busy...) }
 	return r.setRates(ctx, l, plan, idle, settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, ""))
 }
 
-// setRates changes settings of some brokers of each move. One that is down cannot be asked; the other end of its moves holds
-// them to the rate.
+// setRates applies changes to the running brokers that the function of selects. Moves involving a stopped broker are
+// still throttled at their other end.
 func (r *Reassigner) setRates(ctx context.Context, l *Layout, plan Plan, of func(Move) []int32, changes ...kadm.AlterConfig) error {
 	var brokers []int32
 	for id := range l.brokers {
@@ -135,12 +138,13 @@ func (r *Reassigner) setRates(ctx context.Context, l *Layout, plan Plan, of func
 		}
 	}
 	if len(brokers) == 0 {
-		return nil // which kadm would take for the default of all brokers
+		return nil // an empty list would change the cluster-wide default
 	}
 	return throttleChanged(r.adm.AlterBrokerConfigs(ctx, changes, brokers...))
 }
 
-// markReplicas says in the settings of a plan's topics that of its moves these, and no others, are throttled.
+// markReplicas updates the topics' throttled replica lists so that, of the plan's moves, exactly those in throttled are
+// listed.
 func (r *Reassigner) markReplicas(ctx context.Context, plan, throttled Plan) error {
 	topics, err := r.adm.DescribeTopicConfigs(ctx, plan.Topics()...)
 	if err != nil {
@@ -166,7 +170,8 @@ func (r *Reassigner) markReplicas(ctx context.Context, plan, throttled Plan) err
 	return nil
 }
 
-// throttledReplicas rewrites a topic's list of partition:broker pairs. What it says of partitions outside the plan stays.
+// throttledReplicas rewrites a topic's list of partition:broker pairs, keeping the entries of partitions outside the
+// plan.
 func throttledReplicas(list, topic string, plan, throttled Plan, side func(Move) []int32) string {
 	if list == "*" {
 		return list
@@ -191,6 +196,8 @@ func throttledReplicas(list, topic string, plan, throttled Plan, side func(Move)
 	return strings.Join(pairs, ",")
 }
 
+// ChangeRate returns the status of all moves in progress at a new rate, and applies the rate if confirm is set.
+// A rate of 0 removes the throttle from all brokers.
 func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confirm bool) (*PlanStatus, error) {
 	plan := l.InProgress()
 	plan.Throttle = rate
@@ -203,7 +210,7 @@ func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confi
 	if err := r.throttle(ctx, l, plan); err != nil {
 		return nil, err
 	}
-	if rate == 0 { // also what earlier moves have left behind
+	if rate == 0 { // also remove rates left by earlier plans
 		none := []kadm.AlterConfig{settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, "")}
 		if err := throttleChanged(r.adm.AlterBrokerConfigs(ctx, none, slices.Collect(maps.Keys(l.brokers))...)); err != nil {
 			return nil, err
@@ -212,7 +219,7 @@ func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confi
 	return new(l.Status(plan)), nil
 }
 
-// BrokerRates is a broker's throttle in bytes a second: -1 for none, 0 for a pause.
+// BrokerRates is a broker's throttle in bytes per second. -1 means unthrottled and 0 paused.
 type BrokerRates struct {
 	Broker   int32 `json:"broker"`
 	Leader   int64 `json:"leaderRate"`

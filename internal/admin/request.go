@@ -18,7 +18,7 @@ import (
 // electionTimeout is how long a leader that was just elected may take to know its high watermark.
 const electionTimeout = 5 * time.Second
 
-// ListOffsets asks for offsets, and again while all that is wrong is a leader that was just elected.
+// ListOffsets calls list, and retries for up to five seconds while a partition reports a leader change (KIP-207).
 func ListOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (kadm.ListedOffsets, error) {
 	deadline := time.Now().Add(electionTimeout)
 	for {
@@ -38,11 +38,10 @@ func ListOffsets(ctx context.Context, list func(context.Context, ...string) (kad
 	}
 }
 
-// QueryTimeout is how long one part of a description may take: who does not answer by then is named, and the rest is shown.
+// QueryTimeout bounds each query of a description. After a timeout the description is returned without that part.
 const QueryTimeout = 3 * time.Second
 
-// requestBootstrap sends a request to the first of the bootstrap servers that answers: it is any broker's to answer, and a client that
-// is free to choose may choose the one that hangs.
+// requestBootstrap tries the bootstrap servers in order. Left to choose, the client might pick a hung broker.
 func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request) (kmsg.Response, error) {
 	var first error
 	for _, seed := range client.SeedBrokers() {
@@ -57,16 +56,16 @@ func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request)
 	return nil, first
 }
 
-// describeTimeout says in plain words that time ran out.
+// describeTimeout replaces a deadline error with a readable message.
 func describeTimeout(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
 		what, _, _ := strings.Cut(err.Error(), ": ")
-		return fmt.Errorf("%s: no answer within %v", what, QueryTimeout)
+		return fmt.Errorf("%s: no response within %v", what, QueryTimeout)
 	}
 	return err
 }
 
-// offsetsMissing is the reason for a result that lacks offsets of a topic.
+// offsetsMissing returns the error for a result that lacks some offsets of a topic.
 func offsetsMissing(topic string) error {
 	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, or its leader does not respond", topic)
 }
@@ -140,7 +139,6 @@ func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers
 	return nil
 }
 
-// stringOrEmpty is an optional text of an answer, empty if it has none.
 func stringOrEmpty(text *string) string {
 	if text == nil {
 		return ""
@@ -148,7 +146,7 @@ func stringOrEmpty(text *string) string {
 	return *text
 }
 
-// orEmpty makes a list that JSON shows as [], never as null.
+// orEmpty replaces nil with an empty slice, so that JSON has [] instead of null.
 func orEmpty(ids []int32) []int32 {
 	if ids == nil {
 		return []int32{}

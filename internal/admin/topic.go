@@ -15,9 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// AwaitPartitions waits, for a few seconds at most, until the broker that is asked knows
-// as many partitions of each topic as wanted, and leads them: the controller answers
-// before brokers have read what it wrote, and whoever makes a topic uses it next.
+// AwaitPartitions waits up to three seconds until each topic has the wanted number of partitions with leaders. The
+// controller responds before brokers have applied a change. It deletes the ready topics from wanted.
 func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]int) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -38,6 +37,7 @@ func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]in
 	}
 }
 
+// Partition is the replica state and offset range of a partition. Unknown numbers are -1.
 type Partition struct {
 	Partition      int32   `json:"partition"`
 	Leader         int32   `json:"leader"`
@@ -50,12 +50,14 @@ type Partition struct {
 	Error          string  `json:"error,omitempty"`
 }
 
+// Config is a setting with the source of its value.
 type Config struct {
 	Name   string `json:"name"`
 	Value  string `json:"value"`
 	Source string `json:"source"`
 }
 
+// Topic is a topic with its partitions and config overrides.
 type Topic struct {
 	Topic      string      `json:"topic"`
 	TopicID    string      `json:"topicId"`
@@ -67,6 +69,7 @@ type Topic struct {
 	Missing []error `json:"-"`
 }
 
+// DescribeTopic describes a topic. It fails if the topic does not exist; unavailable leaders are reported in Missing.
 func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, error) {
 	what := "describe topic " + topic
 	details, err := adm.ListTopicsWithInternal(ctx, topic)
@@ -108,7 +111,7 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 		case p.Err != nil:
 			partition.Error = p.Err.Error()
 		case p.Leader >= 0 && !responded:
-			partition.Error = fmt.Sprintf("its leader, broker %d, does not answer", p.Leader)
+			partition.Error = fmt.Sprintf("its leader, broker %d, does not respond", p.Leader)
 		case len(p.ISR) < min(minISR, len(p.Replicas)):
 			partition.Error = "too few in sync: writes with acks=all are rejected"
 		}
@@ -127,8 +130,7 @@ func DescribeTopic(ctx context.Context, adm *kadm.Client, topic string) (Topic, 
 	return view, nil
 }
 
-// offsetsOf are the log starts and high watermarks of a topic. Those of partitions whose leader does not answer, or that
-// have none, are left out.
+// offsetsOf returns a topic's log start offsets and high watermarks, omitting partitions whose leader is unavailable.
 func offsetsOf(ctx context.Context, adm *kadm.Client, topic string) (starts, ends kadm.ListedOffsets, err error) {
 	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
@@ -146,8 +148,7 @@ func offsetsOf(ctx context.Context, adm *kadm.Client, topic string) (starts, end
 	return starts, ends, nil
 }
 
-// durability says what an acknowledged record (acks=all) means on a topic, in
-// words that need no knowledge of the settings behind it.
+// durability describes the guarantee of acks=all under a topic's settings.
 func durability(replicas int, minISR, flushMessages string) string {
 	place := "in the page cache"
 	if flushMessages == "1" {
@@ -162,8 +163,8 @@ func durability(replicas int, minISR, flushMessages string) string {
 	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR, replicas)
 }
 
-// AwaitDeletion waits, for a few seconds at most, until the broker that is asked knows the
-// topics no more, so that one made again by the same name is not taken for the old one.
+// AwaitDeletion waits up to three seconds until a broker no longer lists the topics, so that they can be recreated
+// safely.
 func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
@@ -180,6 +181,7 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 	}
 }
 
+// AlterTopicConfigs applies incremental changes to a topic and waits briefly until they are visible.
 func AlterTopicConfigs(ctx context.Context, adm *kadm.Client, topic string, changes []kadm.AlterConfig) error {
 	results, err := adm.AlterTopicConfigs(ctx, changes, topic)
 	if err != nil {
@@ -194,5 +196,5 @@ func AlterTopicConfigs(ctx context.Context, adm *kadm.Client, topic string, chan
 	return nil
 }
 
-// TopicIDText is a topic id as Kafka's tools and partition.metadata write it.
+// TopicIDText formats a topic ID as Kafka does, in URL-safe base64.
 func TopicIDText(id kadm.TopicID) string { return base64.RawURLEncoding.EncodeToString(id[:]) }

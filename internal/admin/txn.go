@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Transactions is both clients that commands about transactions need.
+// Transactions lists, describes and aborts transactions (KIP-664).
 type Transactions struct {
 	adm    *kadm.Client
 	client *kgo.Client
@@ -51,15 +51,15 @@ func (a Transactions) List(ctx context.Context, req *kmsg.ListTransactionsReques
 	return rows, missing, err
 }
 
-// Transaction is one transactional id. -1 and "" stand for what is not known.
+// Transaction is the coordinator's state for one transactional ID. Unknown values are -1 or "".
 type Transaction struct {
 	ID            string             `json:"transactionalId"`
 	State         string             `json:"state"`
 	ProducerID    int64              `json:"producerId"`
 	ProducerEpoch int16              `json:"producerEpoch"`
 	TimeoutMs     int32              `json:"timeoutMs"`
-	Start         int64              `json:"startTimestamp"` // ms
-	AgeMs         int64              `json:"ageMs"`          // of an open transaction
+	Start         int64              `json:"startTimestamp"` // Unix milliseconds
+	AgeMs         int64              `json:"ageMs"`          // -1 unless the transaction is open
 	Coordinator   int32              `json:"coordinator"`
 	ClientID      string             `json:"clientId"`
 	ClientHost    string             `json:"clientHost"`
@@ -74,6 +74,7 @@ func (v *Transaction) holds(tp kafka.TopicPartition) bool {
 	return v.open() && slices.Contains(v.Partitions[tp.Topic], tp.Partition)
 }
 
+// Describe returns the state of a transactional ID. It fails if the ID is unknown.
 func (a Transactions) Describe(ctx context.Context, id string) (Transaction, error) {
 	what := "describe transaction " + id
 	req := kmsg.NewPtrDescribeTransactionsRequest()
@@ -104,27 +105,28 @@ func (a Transactions) Describe(ctx context.Context, id string) (Transaction, err
 	return Transaction{}, WrapError(what, kerr.TransactionalIDNotFound)
 }
 
-// OpenTransaction is an open transaction in one partition, and who is behind it.
+// OpenTransaction is an open transaction in one partition, with its owner.
 type OpenTransaction struct {
 	Topic            string `json:"topic"`
 	Partition        int32  `json:"partition"`
-	StartOffset      int64  `json:"startOffset"` // of the transaction; the partition's last stable offset, if it is the first
+	StartOffset      int64  `json:"startOffset"` // the lowest one in a partition is its last stable offset
 	ProducerID       int64  `json:"producerId"`
 	ProducerEpoch    int16  `json:"producerEpoch"`
 	CoordinatorEpoch int32  `json:"coordinatorEpoch"`
-	AgeMs            int64  `json:"ageMs"` // since it began, or, if nobody knows when, since it wrote last
+	AgeMs            int64  `json:"ageMs"` // since the start, or since the last write if the start is unknown
 	ID               string `json:"transactionalId"`
 	State            string `json:"state"`
 	ClientID         string `json:"clientId"`
 	ClientHost       string `json:"clientHost"`
-	// Hanging: its coordinator will never end it, since it does not know of it (any more).
+	// Hanging means that no coordinator tracks the transaction, so it will never complete.
 	Hanging bool `json:"hanging"`
 }
 
-// DefaultMaxTransactionTimeout is how long a transaction may be open, unless the brokers' transaction.max.timeout.ms is set.
+// DefaultMaxTransactionTimeout is the default of transaction.max.timeout.ms.
 const DefaultMaxTransactionTimeout = 15 * time.Minute
 
-// ListOpen are the open transactions of topics, all of them if none is named, with what their coordinators know.
+// ListOpen returns the open transactions in the topics, or in all topics if none is given. A transaction that no
+// coordinator tracks is marked as hanging once it is atLeast old.
 func (a Transactions) ListOpen(ctx context.Context, topics []string, atLeast time.Duration) ([]OpenTransaction, error) {
 	const what = "find hanging transactions"
 	details, err := a.adm.ListTopicsWithInternal(ctx, topics...)
@@ -182,7 +184,7 @@ func (a Transactions) owners(ctx context.Context, rows []OpenTransaction, atLeas
 	for _, one := range listed {
 		view, err := a.Describe(ctx, one.ID)
 		if errors.Is(err, kerr.TransactionalIDNotFound) {
-			continue // it was forgotten just now
+			continue // expired after it was listed
 		}
 		if err != nil {
 			return err
@@ -209,6 +211,8 @@ func (a Transactions) owners(ctx context.Context, rows []OpenTransaction, atLeas
 	return nil
 }
 
+// Abort writes an abort marker for a producer's open transaction in one partition. Unless force is set, the
+// transaction must be hanging and at least DefaultMaxTransactionTimeout old.
 func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, producer int64, force bool) error {
 	what := fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
 	rows, err := a.ListOpen(ctx, []string{tp.Topic}, 0)
@@ -217,14 +221,14 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 	}
 	at := slices.IndexFunc(rows, func(r OpenTransaction) bool { return r.Partition == tp.Partition && r.ProducerID == producer })
 	if at < 0 {
-		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` shows those that are", what)
+		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` lists the open ones", what)
 	}
 	row := rows[at]
 	switch {
 	case force:
 	case !row.Hanging:
 		return fmt.Errorf("%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force", what, row.ID, row.State, display.Text(row.ClientID), display.Text(row.ClientHost))
-	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // its coordinator may be on its way to another node, and list nothing
+	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // a coordinator that is moving lists nothing
 		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force", what, display.Millis(row.AgeMs), display.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
 	}
 	marker := kadm.TxnMarkers{ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0)}

@@ -18,19 +18,21 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
+// Voter is a voting member of the metadata quorum. Controllers holds its listener addresses.
 type Voter struct {
 	Node         int32    `json:"node"`
 	Directory    string   `json:"directory"`
 	Role         string   `json:"role"`
 	Controllers  []string `json:"controllers"`
 	LogEndOffset int64    `json:"logEndOffset"`
-	lastFetchMs  int64    // when it answered the leader last, in milliseconds of the leader's clock; -1: never
+	lastFetchMs  int64    // on the leader's clock; -1 if never
 }
 
-// voterTimeoutMs is for how many milliseconds a voter may say nothing and still count as running.
+// voterTimeoutMs is the time without a fetch after which a voter counts as down.
 const voterTimeoutMs = 5000
 
-// checkMajorityWithout refuses a removal that would leave the quorum without a majority, which nothing could take back.
+// checkMajorityWithout rejects a removal that would leave the quorum without a live majority, because that cannot be
+// rolled back.
 func checkMajorityWithout(voters []Voter, leaving int32) error {
 	now := slices.MaxFunc(voters, func(a, b Voter) int { return cmp.Compare(a.lastFetchMs, b.lastFetchMs) }).lastFetchMs
 	var silent []int32
@@ -40,12 +42,12 @@ func checkMajorityWithout(voters []Voter, leaving int32) error {
 		}
 	}
 	if len(silent) > 0 && 2*len(silent) >= len(voters)-1 {
-		return fmt.Errorf("remove voter %d: the rest would have no majority, for nothing is heard of %s: start or remove those first; --force does it anyway", leaving, display.IDs(silent))
+		return fmt.Errorf("remove voter %d: the rest would have no majority (unresponsive: %s): start or remove those first, or pass --force", leaving, display.IDs(silent))
 	}
 	return nil
 }
 
-// ListVoters is what the active controller says of the voters, and the cluster's id.
+// ListVoters returns the voters as the active controller reports them, and the cluster ID.
 func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, clusterID string, err error) {
 	cluster, err := kmsg.NewPtrDescribeClusterRequest().RequestWith(ctx, client)
 	if err == nil {
@@ -90,7 +92,7 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 	return voters, cluster.ClusterID, nil
 }
 
-// identifyController asks a controller who it is.
+// identifyController returns the node ID, directory ID and endpoints of the controller at addr.
 func identifyController(ctx context.Context, addr, clusterID string) (metadata.VotersEntry, error) {
 	conn, err := wire.Dialer{}.Dial(ctx, addr, wire.DialOptions{ClientID: "stele"})
 	if err != nil {
@@ -103,7 +105,7 @@ func identifyController(ctx context.Context, addr, clusterID string) (metadata.V
 	}
 	response := resp.(*wire.QuorumPeerResponse)
 	if response.ClusterID != clusterID {
-		return metadata.VotersEntry{}, fmt.Errorf("it is of cluster %s, this is %s", response.ClusterID, clusterID)
+		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID, clusterID)
 	}
 	rec, err := metadata.DecodeControl(metadata.ControlVoters, response.Self)
 	if err != nil {
@@ -111,12 +113,12 @@ func identifyController(ctx context.Context, addr, clusterID string) (metadata.V
 	}
 	self, ok := rec.(*metadata.Voters)
 	if !ok || len(self.Voters) != 1 || len(self.Voters[0].Endpoints) == 0 {
-		return metadata.VotersEntry{}, fmt.Errorf("it does not say who it is (error code %d)", response.ErrorCode)
+		return metadata.VotersEntry{}, fmt.Errorf("the response has no identity (error code %d)", response.ErrorCode)
 	}
 	return self.Voters[0], nil
 }
 
-// isUnfenced says whether a broker is registered and not fenced.
+// isUnfenced reports whether a broker is registered and not fenced.
 func isUnfenced(ctx context.Context, client *kgo.Client, id int32) (bool, error) {
 	req := kmsg.NewPtrDescribeClusterRequest()
 	req.IncludeFencedBrokers = true
@@ -142,7 +144,7 @@ func AddVoter(ctx context.Context, client *kgo.Client, host string, port uint16)
 	}
 	voter, err = identifyController(ctx, addr, clusterID)
 	if err != nil {
-		return voter, fmt.Errorf("ask the controller at %s who it is (is that its controller listener?): %w", addr, err)
+		return voter, fmt.Errorf("identify the controller at %s (is that its controller listener?): %w", addr, err)
 	}
 	req := kmsg.NewPtrAddRaftVoterRequest()
 	req.ClusterID, req.VoterID, req.VoterDirectoryID = &clusterID, voter.VoterID, voter.VoterDirectoryID
@@ -189,18 +191,18 @@ func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory st
 		}
 		return v, nil
 	}
-	return Voter{}, fmt.Errorf("node %d is no voter; `stele cluster voters list` shows who is", id)
+	return Voter{}, fmt.Errorf("node %d is not a voter; see `stele cluster voters list`", id)
 }
 
 // UnregisterBroker removes the registration of a broker. It fails unless the broker is fenced.
 func UnregisterBroker(ctx context.Context, client *kgo.Client, id int32) error {
-	// The cluster would take it at its word; a broker that runs would be of no use until its next start.
+	// The controller would unregister a running broker, leaving it unusable until it restarts.
 	running, err := isUnfenced(ctx, client, id)
 	if err != nil {
 		return WrapError("describe the cluster", err)
 	}
 	if running {
-		return fmt.Errorf("unregister broker %d: it runs, or its session has not ended yet; stop it, and try again once `stele cluster describe` shows it as fenced", id)
+		return fmt.Errorf("unregister broker %d: it is running, or its session has not expired; stop it, and try again once `stele cluster describe` shows it as fenced", id)
 	}
 	req := kmsg.NewPtrUnregisterBrokerRequest()
 	req.BrokerID = id

@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// A voter is not removed when the rest that answer would be no majority; the silent one itself is.
+// A removal that would leave no live majority is rejected. Removing the unresponsive voter is allowed.
 func TestRemovalKeepsAMajority(t *testing.T) {
 	t.Parallel()
 	voters := []Voter{{Node: 1, lastFetchMs: 60_000}, {Node: 2, lastFetchMs: 59_900}, {Node: 3, lastFetchMs: 45_000}}

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// connect makes a client for one command. Options come after the shared ones.
+// connect creates the client for one command. options override the shared ones.
 func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo.Opt) (*kgo.Client, *admin.Dialer, error) {
 	bootstrap, shared, err := e.clientConfig(cmdFlags.Changed("bootstrap-server"))
 	if err != nil {
@@ -43,7 +43,7 @@ func (e *env) connect(cmdFlags interface{ Changed(string) bool }, options ...kgo
 	return client, d, nil
 }
 
-// consumerOptions are the shared settings as the consumer package takes them.
+// consumerOptions converts the shared client settings for package consumer.
 func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consumer.Options, *admin.Dialer, error) {
 	client, d, err := e.connect(cmdFlags)
 	if err != nil {
@@ -65,9 +65,7 @@ func isPort(text string) bool {
 	return err == nil && port > 0
 }
 
-// clientConfig reads --command-config: the client settings that Kafka's tools
-// take and that mean something here. What is not understood is an error, so that
-// nobody believes in a setting that has no effect.
+// clientConfig parses --command-config. Unsupported settings are rejected rather than ignored.
 func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []kgo.Opt, err error) {
 	bootstrap = e.bootstrap
 	if e.commandConfig == "" {
@@ -90,7 +88,7 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 		case "request.timeout.ms", "default.api.timeout.ms":
 			ms, err := strconv.Atoi(value)
 			if err != nil || ms <= 0 {
-				return nil, nil, usagef("--command-config %s: %s=%s: a positive number of milliseconds", e.commandConfig, name, value)
+				return nil, nil, usagef("--command-config %s: %s=%s: expected a positive number of milliseconds", e.commandConfig, name, value)
 			}
 			options = append(options, kgo.RequestTimeoutOverhead(saturate.Millis(int64(ms))))
 		case "client.rack":
@@ -106,14 +104,15 @@ func (e *env) clientConfig(bootstrapGiven bool) (bootstrap []string, options []k
 	return bootstrap, append(options, kgo.ClientID(clientID)), nil
 }
 
-// admin runs work with an administrative client, and explains its error.
+// withAdmin is withClient for a kadm client.
 func (e *env) withAdmin(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error) error {
 	return e.withClient(ctx, flags, func(ctx context.Context, client *kgo.Client) error {
 		return work(ctx, kadm.NewClient(client))
 	})
 }
 
-// withClient runs work with a client and a time limit, and explains its error.
+// withClient runs work with a client and a timeout, and adds connection advice to its error. It stops early if an
+// advertised address is unreachable.
 func (e *env) withClient(ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error) error {
 	client, d, err := e.connect(flags)
 	if err != nil {
@@ -130,7 +129,7 @@ func (e *env) withClient(ctx context.Context, flags interface{ Changed(string) b
 	return nil
 }
 
-// withRequestTimeout runs f with a client of the cluster, for no longer than a request may take.
+// withRequestTimeout runs f with a client for at most admin.RequestTimeout.
 func (e *env) withRequestTimeout(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
@@ -145,7 +144,7 @@ func (e *env) withRequestTimeout(cmd *cobra.Command, f func(ctx context.Context,
 	return nil
 }
 
-// withFailFastClient runs f, which describes something by parts, with a client that soon tries another broker when one does not answer.
+// withFailFastClient runs f with a client whose short request timeout lets it skip an unresponsive broker.
 func (e *env) withFailFastClient(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
 	client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
 	if err != nil {

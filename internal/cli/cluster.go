@@ -14,7 +14,7 @@ import (
 func newCluster(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "cluster",
-		Short:   "Look at the cluster: brokers, controllers, log directories; change who votes",
+		Short:   "Inspect brokers, controllers and log directories; manage voters and features",
 		Example: `  stele cluster describe`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -26,7 +26,7 @@ func newCluster(e *env) *cobra.Command {
 func newClusterDescribe(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "describe",
-		Short:   "Show brokers, their disks, the controller quorum, features, and partitions in trouble",
+		Short:   "Show brokers, disks, the controller quorum, features and partition health",
 		Example: "  stele cluster describe\n  stele cluster describe --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -13,7 +13,7 @@ import (
 func newClusterBrokers(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "brokers",
-		Short: "Show the brokers: where they are, who is fenced, what each leads and holds",
+		Short: "List brokers with their state and partition counts",
 		Long: `Show the registered brokers: their addresses and racks, which are fenced, how many partitions each leads
 and has a replica of, and how many of its replicas are out of sync.`,
 		Example: "  stele cluster brokers\n  stele cluster brokers --output json",

@@ -16,7 +16,7 @@ import (
 func newClusterFeatures(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "features",
-		Short: "The cluster's feature levels: describe, upgrade, downgrade",
+		Short: "Describe, upgrade and downgrade feature levels",
 		Example: `  stele cluster features describe
   stele cluster features upgrade metadata.version=33 --dry-run
   stele cluster features downgrade eligible.leader.replicas.version=0`,
@@ -27,7 +27,7 @@ func newClusterFeatures(e *env) *cobra.Command {
 	return cmd
 }
 
-// Ways to change a feature's level, as the protocol numbers them.
+// UpgradeType values of the UpdateFeatures API.
 const (
 	upgradeFeatures   int8 = 1
 	downgradeFeatures int8 = 2
@@ -36,7 +36,7 @@ const (
 func newFeaturesDescribe(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "describe",
-		Short:   "List features with their levels and what is served of them",
+		Short:   "List finalized and supported feature levels",
 		Example: "  stele cluster features describe",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -52,7 +52,7 @@ func newFeaturesDescribe(e *env) *cobra.Command {
 }
 
 func featureTable(features []admin.Feature) table {
-	t := table{header: []string{"FEATURE", "LEVEL", "SERVED"}}
+	t := table{header: []string{"FEATURE", "LEVEL", "SUPPORTED"}}
 	for _, f := range features {
 		served := fmt.Sprintf("%d-%d", f.Min, f.Max)
 		if f.Max == 0 {
@@ -67,13 +67,11 @@ func newFeaturesChange(e *env, word string, kind int8) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   word + " NAME=LEVEL...",
-		Short: map[int8]string{upgradeFeatures: "Raise features to levels that every node serves", downgradeFeatures: "Lower features, where that loses nothing"}[kind],
+		Short: map[int8]string{upgradeFeatures: "Upgrade features to levels that every node supports", downgradeFeatures: "Downgrade features, if no metadata would be lost"}[kind],
 		Long: map[int8]string{
-			upgradeFeatures: `Raise features to levels that every node serves, all of them or none. Upgrade every node
-first: a level that one of them does not know is refused. There is no way back over a level that
-changed what is stored.`,
-			downgradeFeatures: `Lower features, all of them or none. Where a level in between changed what is stored, nothing
-is changed.`,
+			upgradeFeatures: `Upgrade features atomically. Upgrade the software on every node first: a level that any node
+does not support is rejected. An upgrade that changes the metadata format cannot be reverted.`,
+			downgradeFeatures: `Downgrade features atomically. A downgrade across a change of the metadata format is rejected.`,
 		}[kind],
 		Example: map[int8]string{
 			upgradeFeatures:   "  stele cluster features upgrade metadata.version=33\n  stele cluster features upgrade eligible.leader.replicas.version=1 --dry-run",
@@ -105,6 +103,6 @@ is changed.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "check the change, and change nothing")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
 	return cmd
 }

@@ -12,10 +12,9 @@ import (
 func newClusterQuorum(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "quorum",
-		Short: "Show the controllers: who leads, who votes, how far each has come, who is missing",
-		Long: `Show the controllers: who leads, who votes, how far each has come. When none is active, which
-takes a majority of the voters, each address that brokers are configured with is tried, and those that
-do not answer are named.`,
+		Short: "Show the quorum's leader, voters, observers and replication lag",
+		Long: `Show the quorum's leader, voters, observers and replication lag. If no controller is active,
+each configured controller address is probed and the unreachable ones are reported.`,
 		Example: "  stele cluster quorum\n  stele cluster quorum --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -81,8 +81,8 @@ func TestTopics(t *testing.T) {
 	ok(t, "", "topic", "delete", "t-orders", "--if-exists")
 }
 
-// What is used wrongly ends with status 2 and one line that says how to do better.
-func TestUsedWrongly(t *testing.T) {
+// A usage error exits with status 2 and one line of advice.
+func TestUsageErrors(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		args  []string
@@ -114,9 +114,9 @@ func TestUsedWrongly(t *testing.T) {
 		{[]string{"produce", "x", "--file", "/nowhere/at/all"}, "--file"},
 		{[]string{"consume", "x", "--from", "yesterday"}, "earliest, latest, an offset"},
 		{[]string{"consume", "x", "--from", "+3"}, "a shift needs a position"},
-		{[]string{"consume", "x", "--format", "%q"}, "is no field"},
+		{[]string{"consume", "x", "--format", "%q"}, "is not a field"},
 		{[]string{"consume", "x", "--isolation", "dirty"}, "read_committed"},
-		{[]string{"consume", "x", "-g", "g", "-p", "0"}, "exclude each other"},
+		{[]string{"consume", "x", "-g", "g", "-p", "0"}, "cannot be combined"},
 		{[]string{"group", "reset-offsets", "g"}, "--to earliest"},
 		{[]string{"config", "get"}, "--topic, --broker, --all-brokers"},
 		{[]string{"config", "set", "--topic", "x"}, "NAME=VALUE"},
@@ -132,8 +132,7 @@ func TestUsedWrongly(t *testing.T) {
 	check(t, runAt("", "", "topic", "list"), 2, []string{"topic", "list"}, "--bootstrap-server is empty")
 }
 
-// Keys, values, headers, null tokens, partitions and acks go through as written, and
-// come back in a format and as JSON with offset and leader epoch.
+// Keys, values, headers, null tokens, partitions and acks round-trip, in text and in JSON with offset and leader epoch.
 func TestProduceAndConsume(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-kv")
@@ -171,9 +170,8 @@ func TestProduceAndConsume(t *testing.T) {
 	check(t, run(t, strings.Repeat("x", 1<<20+1), "produce", "t-kv"), 1, []string{"produce"}, "--max-line-bytes", "max.message.bytes")
 }
 
-// 100,000 records go through a topic that did not exist, for each codec, and come back
-// alone and in a group; the group begins where it stopped, and ends at once when it
-// stands at the end.
+// For each codec, 100,000 records round-trip through an auto-created topic, with and without a group. The group resumes
+// at its committed offset, and exits immediately if that is the end.
 func TestHundredThousandRecords(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-numbers-none", "t-numbers-zstd")
@@ -197,8 +195,8 @@ func TestHundredThousandRecords(t *testing.T) {
 	}
 }
 
-// Groups are listed and described with offsets, epochs and lag; their offsets move only
-// with --execute; with members they are neither moved nor deleted.
+// Groups are listed and described with offsets, epochs and lag. A reset needs --execute. A group with members cannot be
+// reset or deleted.
 func TestGroups(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-groups", "g-groups")
@@ -254,7 +252,7 @@ func TestConfigs(t *testing.T) {
 	}
 	fails(t, 1, []string{"config", "get", "-t", "t-config", "retention.msec"}, "no setting is called retention.msec", "--all")
 	ok(t, "", "config", "set", "-t", "t-config", "--delete", "retention.ms")
-	if got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 || got[0].Name != "min.insync.replicas" { // the cluster's, since it began
+	if got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 || got[0].Name != "min.insync.replicas" { // set cluster-wide at the first start
 		t.Errorf("%+v", got)
 	}
 	if got := asJSON[[]admin.Config](t, "config", "get", "--broker", "1", "--all"); len(got) < 200 {
@@ -301,7 +299,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// A reader that has seen enough, such as head, ends a consumer quietly.
+// A consumer exits successfully when its output pipe closes.
 func TestClosedPipeIsNoFailure(t *testing.T) {
 	t.Parallel()
 	ok(t, lines(5), "produce", "t-pipe")
@@ -313,12 +311,12 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 	}
 }
 
-// An address where nobody listens, and an address that a broker handed out and that
-// cannot be reached, are told apart: the second names the setting to change.
+// An unreachable bootstrap address and an unreachable advertised address give different errors. The latter names
+// advertised.listeners.
 func TestUnreachableAddresses(t *testing.T) {
 	t.Parallel()
 	closed := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
-	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker answers at "+closed, "connection refused", "stele serve", "--bootstrap-server")
+	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker is reachable at "+closed, "connection refused", "stele serve", "--bootstrap-server")
 
 	n, err := startFor(t.Context(), t.TempDir(), "advertised.listeners=PLAINTEXT://"+closed)
 	if err != nil {

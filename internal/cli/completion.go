@@ -14,8 +14,7 @@ const completionTimeout = 2 * time.Second
 
 type completer = func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
-// addCompletions lets the shell complete the names of topics and groups, as the cluster
-// has them at that moment.
+// addCompletions registers shell completion of topic and group names, which are fetched from the cluster.
 func (e *env) addCompletions(root *cobra.Command) {
 	topics := e.complete(func(ctx context.Context, adm *kadm.Client) ([]string, error) {
 		listed, err := adm.ListTopics(ctx)

@@ -68,7 +68,7 @@ func newConfigGet(e *env) *cobra.Command {
 		},
 	}
 	configTargetFlags(&target, cmd)
-	cmd.Flags().BoolVarP(&all, "all", "a", false, "show defaults too, not only what was set")
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "include settings that have their default value")
 	return cmd
 }
 
@@ -105,7 +105,7 @@ func newConfigSet(e *env) *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "set NAME=VALUE...",
-		Short: "Change settings, or remove them so that the default holds again",
+		Short: "Change settings, or reset them to their defaults",
 		Example: `  stele config set --topic orders retention.ms=3600000 flush.messages=1
   stele config set --topic orders --delete retention.ms
   stele config set --all-brokers log.retention.ms=86400000`,
@@ -130,7 +130,7 @@ func newConfigSet(e *env) *cobra.Command {
 	}
 	configTargetFlags(&target, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "setting to remove, by name; may be repeated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "let the broker check the change without making it")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
 	return cmd
 }
 

@@ -36,15 +36,14 @@ func newConsume(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "consume TOPIC...",
 		Short: "Read records and print them",
-		Long: `Read records and print them, each on its own line.
+		Long: `Read records and print one per line.
 
---format takes text with these fields: %k key, %v value, %h headers, %t topic,
-%p partition, %o offset, %e leader epoch, %T time, %% percent, \n and \t. The word
-json prints one JSON object per record; --output json means the same.
+--format accepts these fields: %k key, %v value, %h headers, %t topic, %p partition,
+%o offset, %e leader epoch, %T timestamp, %% percent, \n and \t. --format json and
+--output json print one JSON object per record.
 
-When a position is moved, because records were deleted by retention, cut by an
-election that was not clean, or because the topic was made anew, a note on standard
-error says from where, to where and why.`,
+If retention, an unclean election or a recreated topic resets the position, the old
+offset, the new offset and the cause are printed to standard error.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
@@ -56,19 +55,19 @@ error says from where, to where and why.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVarP(&o.group, "group", "g", "", "consume as a member of this group, and commit what was printed")
+	flags.StringVarP(&o.group, "group", "g", "", "join this consumer group and commit the printed records")
 	flags.StringVarP(&o.from, "from", "f", "", "earliest, latest, an offset, a time, or a duration back such as -1h (default: latest; with --stop-at-end: earliest; in a group: its commits, else earliest)")
-	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil, "only these partitions; not in a group")
-	flags.BoolVarP(&o.stopAtEnd, "stop-at-end", "e", false, "stop at what is the end of the log now, instead of waiting for more")
+	flags.Int32SliceVarP(&o.partitions, "partition", "p", nil, "read only these partitions; cannot be combined with --group")
+	flags.BoolVarP(&o.stopAtEnd, "stop-at-end", "e", false, "stop at the current end of the log")
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
-	flags.StringVar(&o.format, "format", "%v", "how to print a record")
+	flags.StringVar(&o.format, "format", "%v", "output format of a record")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
 	_ = cmd.RegisterFlagCompletionFunc("isolation", cobra.FixedCompletions([]string{"read_committed", "read_uncommitted"}, cobra.ShellCompDirectiveNoFileComp))
 	_ = cmd.RegisterFlagCompletionFunc("from", cobra.FixedCompletions([]string{"earliest", "latest"}, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
 
-// startPosition is the position to start from; in a group it holds for partitions without a commit.
+// startPosition parses --from. In a group it applies only to partitions without a committed offset.
 func (o *consumeOptions) startPosition(now time.Time) (admin.Position, error) {
 	text := o.from
 	if text == "" {
@@ -83,7 +82,7 @@ func (o *consumeOptions) startPosition(now time.Time) (admin.Position, error) {
 	return at, err
 }
 
-// settings are what the consumer is made with.
+// settings returns the consumer options for the flags.
 func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, error) {
 	at, err := o.startPosition(time.Now())
 	if err != nil {
@@ -97,7 +96,7 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	case admin.FromLatest:
 		shared.Reset = consumer.ResetLatest
 	default:
-		shared.Reset = consumer.ResetNone // mend goes where it says
+		shared.Reset = consumer.ResetNone // recoverFrom seeks to --from
 	}
 	switch o.isolation {
 	case "read_committed":
@@ -109,14 +108,14 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	}
 	switch {
 	case o.group != "" && len(o.partitions) > 0:
-		return shared, usagef("--group and --partition exclude each other: a group shares out the partitions itself")
+		return shared, usagef("--group and --partition cannot be combined: the group assigns the partitions")
 	case o.group != "":
 		shared.GroupID, shared.Topics = o.group, o.topics
 	}
 	return shared, nil
 }
 
-// pollTimeout is how long one poll waits before the ends are looked at again.
+// pollTimeout bounds each poll, so that the stop condition is rechecked.
 const pollTimeout = 200 * time.Millisecond
 
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
@@ -136,9 +135,9 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		return err
 	}
 	if o.count < 0 {
-		return usagef("--count %d: a number of records, or 0 for no limit", o.count)
+		return usagef("--count %d: expected a number of records, or 0 for no limit", o.count)
 	}
-	// The ends are those of before the group is joined, so that a consumer ends even while producers are faster than it is.
+	// Resolve the end offsets once, so that --stop-at-end terminates even if producers are faster.
 	ctx, progress := cmd.Context(), newProgress(o.stopAtEnd)
 	if err := e.resolveOffsets(ctx, cmd, &o, progress); err != nil {
 		return ignoreInterrupt(ctx, err)
@@ -176,7 +175,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	return err
 }
 
-// consumeLoop is one consumer that prints.
+// consumeLoop polls, prints and commits records.
 type consumeLoop struct {
 	o        *consumeOptions
 	c        *consumer.Consumer
@@ -190,7 +189,7 @@ type consumeLoop struct {
 // errOutput marks a failure to print.
 var errOutput = errors.New("output")
 
-// run prints until all that was asked for is, or ctx ends.
+// run prints records until the count or the end offsets are reached, or ctx is done.
 func (r *consumeLoop) run(ctx context.Context) error {
 	for !r.progress.done(ctx, r.c) {
 		slice, done := context.WithTimeout(ctx, pollTimeout)
@@ -236,7 +235,7 @@ func (r *consumeLoop) run(ctx context.Context) error {
 	return nil
 }
 
-// recoverFrom goes on after an error of a partition, where --from says what to do.
+// recoverFrom handles a recoverable poll error, seeking if necessary. It returns any other error.
 func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 	var none *consumer.NoOffsetError
 	var out *consumer.OffsetOutOfRangeError
@@ -266,7 +265,7 @@ func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 	return err
 }
 
-// show is a record as the printers take it.
+// show converts r into k for printing, reusing k's header slice.
 func show(k *kgo.Record, r *consumer.Record) {
 	*k = kgo.Record{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: -1, Timestamp: r.Timestamp, Key: r.Key, Value: r.Value, Headers: k.Headers[:0]}
 	if r.Timestamp.IsZero() {
@@ -280,7 +279,7 @@ func show(k *kgo.Record, r *consumer.Record) {
 	}
 }
 
-// ignoreInterrupt turns an error that is only the caller's wish to stop into none.
+// ignoreInterrupt returns nil if the user interrupted the command, and otherwise err.
 func ignoreInterrupt(ctx context.Context, err error) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil
@@ -288,12 +287,12 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 	return err
 }
 
-// commit records in the group what was printed, never what was only fetched.
+// commit commits the positions of printed records. Records that were only fetched are not committed.
 func (r *consumeLoop) commit(ctx context.Context, positions map[consumer.TopicPartition]consumer.Position) error {
 	if r.o.group == "" || len(positions) == 0 {
 		return nil
 	}
-	// What was printed is committed also when the caller has just interrupted us.
+	// Commit even after an interrupt.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), admin.RequestTimeout)
 	defer cancel()
 	err := r.c.CommitPositions(ctx, positions)
@@ -304,7 +303,7 @@ func (r *consumeLoop) commit(ctx context.Context, positions map[consumer.TopicPa
 	return err
 }
 
-// resolveOffsets finds where every partition begins and ends now, and where reading starts.
+// resolveOffsets records the start and end offset of each partition in progress.
 func (e *env) resolveOffsets(ctx context.Context, cmd *cobra.Command, o *consumeOptions, progress *progress) error {
 	return e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 		listEnds := adm.ListEndOffsets

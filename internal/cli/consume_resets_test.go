@@ -8,8 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A consumer whose committed records were deleted says from where to where it went, and why; so does one that begins at an
-// offset that a group never committed, by --from.
+// A consumer reports the offsets and cause of a reset, both for a deleted committed offset and for a --from offset.
 func TestConsumeShowsResets(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-resets")

@@ -19,7 +19,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// devOptions say what a cluster on this machine is like.
+// devOptions are the flags of stele dev.
 type devOptions struct {
 	nodes   int
 	dataDir string
@@ -27,19 +27,18 @@ type devOptions struct {
 	set     []string
 }
 
-// devStep is between the ports of one node and those of the next, devMetrics between a node's ports for clients and for
-// metrics: 9092 and 9644 by default.
+// devStep is the port distance between nodes. devMetrics is the distance from a node's client port to its metrics port.
 const (
 	devStep    = 10
 	devMetrics = 9644 - 9092
 )
 
-const devHelp = `  status            which nodes run, and how the cluster stands
-  kill N            end node N at once, as kill -9 does
+const devHelp = `  status            show the state of the nodes and the cluster
+  kill N            kill node N (SIGKILL)
   stop N            stop node N cleanly
   start N           start node N again
-  pause N           let node N stand still, as a long pause or a cut would
-  resume N          let it go on
+  pause N           suspend node N (SIGSTOP)
+  resume N          resume node N
   quit              stop all nodes
 `
 
@@ -47,14 +46,14 @@ func newDev(e *env) *cobra.Command {
 	var o devOptions
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a cluster of several nodes on this machine, to try things with",
-		Long: `Run a cluster of several nodes on this machine: each a process of its own, the same
-as ` + "`stele serve`" + `, broker and controller in one. Partitions have three replicas by
-default, two of which must be in sync. Data and logs are kept in --data-dir, and so
-are the nodes' settings, in node-N.properties, which may be edited.
+		Short: "Run a local multi-node cluster for development",
+		Long: `Run a local multi-node cluster for development. Each node is a separate process
+running ` + "`stele serve`" + ` as broker and controller. Topics default to three replicas and
+min.insync.replicas=2. --data-dir holds the data, the logs and each node's editable
+settings, node-N.properties.
 
-Clients go to port 9092, 9102, 9112; metrics are at 9644, 9654, 9664. Commands are
-read from standard input, so that nodes can be killed and restarted:
+The client ports are 9092, 9102 and 9112; the metrics ports are 9644, 9654 and 9664.
+These commands are read from standard input:
 
 ` + devHelp,
 		Example: `  stele dev
@@ -64,22 +63,22 @@ read from standard input, so that nodes can be killed and restarted:
 		RunE: func(cmd *cobra.Command, _ []string) error { return e.dev(cmd.Context(), o) },
 	}
 	flags := cmd.Flags()
-	flags.IntVarP(&o.nodes, "nodes", "n", 3, "how many nodes, 1 to 9")
-	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-dev", "where data, settings and logs are kept")
-	flags.IntVarP(&o.port, "port", "p", 9092, "port of the first node for clients; the next nodes have 10 more each")
+	flags.IntVarP(&o.nodes, "nodes", "n", 3, "number of nodes, 1 to 9")
+	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-dev", "directory for data, settings and logs")
+	flags.IntVarP(&o.port, "port", "p", 9092, "client port of the first node; each further node adds 10")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "setting name=value of every node; may be repeated")
 	return cmd
 }
 
-// devCluster is the nodes and who watches them.
+// devCluster supervises the node processes.
 type devCluster struct {
 	e        *env
 	o        devOptions
 	nodes    []*devNode
-	outputMu sync.Mutex // of what is printed
+	outputMu sync.Mutex // serializes output
 }
 
-// devNode is one process at a time.
+// devNode is a node whose process can be restarted.
 type devNode struct {
 	c    *devCluster
 	id   int
@@ -88,14 +87,14 @@ type devNode struct {
 	mu       sync.Mutex
 	cmd      *exec.Cmd
 	done     chan struct{} // closed when the process has ended
-	from     int64         // where its lines begin in the log
+	from     int64         // log file offset at which the process started
 	paused   bool
-	stopping bool // it is meant to end
+	stopping bool // the exit is expected
 }
 
 func (e *env) dev(ctx context.Context, o devOptions) error {
 	if o.nodes < 1 || o.nodes > 9 {
-		return usagef("--nodes %d: 1 to 9", o.nodes)
+		return usagef("--nodes %d: expected 1 to 9", o.nodes)
 	}
 	if last := o.port + (o.nodes-1)*devStep + devMetrics; o.port < 1 || last > 65535 {
 		return usagef("--port %d: %d nodes need ports up to %d", o.port, o.nodes, last)
@@ -110,7 +109,7 @@ func (e *env) dev(ctx context.Context, o devOptions) error {
 		c.nodes = append(c.nodes, &devNode{c: c, id: id, port: o.port + (id-1)*devStep})
 	}
 	if first := c.nodes[0].addr(); accepts(first) {
-		return fmt.Errorf("%s is in use: stop what runs there, or choose other ports with --port", first)
+		return fmt.Errorf("%s is in use: stop the other process, or choose other ports with --port", first)
 	}
 	if err := c.prepare(); err != nil {
 		return err
@@ -183,18 +182,18 @@ min.insync.replicas=%d
 		case err != nil:
 			return err
 		case !strings.Contains(string(have), "controller.quorum.voters="+strings.Join(voters, ",")):
-			return fmt.Errorf("%s is of a cluster with other nodes or ports: give the same --nodes and --port as at first, or another --data-dir", n.settings())
+			return fmt.Errorf("%s belongs to a cluster with other nodes or ports: use the original --nodes and --port, or another --data-dir", n.settings())
 		}
 	}
 	return nil
 }
 
-// start starts the process, if it does not run.
+// start launches the process. It fails if the process is already running.
 func (n *devNode) start() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.running() {
-		return fmt.Errorf("node %d runs already", n.id)
+		return fmt.Errorf("node %d is already running", n.id)
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -222,7 +221,7 @@ func (n *devNode) start() error {
 	done := make(chan struct{})
 	n.cmd, n.done, n.from, n.paused, n.stopping = cmd, done, before.Size(), false, false
 	go func() {
-		_ = cmd.Wait() // its state says how it ended
+		_ = cmd.Wait() // the result is in ProcessState
 		close(done)
 		n.mu.Lock()
 		stopping := n.stopping
@@ -234,7 +233,7 @@ func (n *devNode) start() error {
 	return nil
 }
 
-// running needs mu.
+// running reports whether the process is alive. The caller holds mu.
 func (n *devNode) running() bool {
 	if n.cmd == nil {
 		return false
@@ -247,12 +246,12 @@ func (n *devNode) running() bool {
 	}
 }
 
-// signal sends a signal to the process; asked says that it is meant to end by it.
+// signal sends s to the process. stopping marks its exit as expected.
 func (n *devNode) signal(s syscall.Signal, stopping bool) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.running() {
-		return fmt.Errorf("node %d does not run", n.id)
+		return fmt.Errorf("node %d is not running", n.id)
 	}
 	n.stopping = n.stopping || stopping
 	switch s {
@@ -264,7 +263,7 @@ func (n *devNode) signal(s syscall.Signal, stopping bool) error {
 	return n.cmd.Process.Signal(s)
 }
 
-// end ends the process by a signal, and waits for it. One that stands still is let go on, so that it can stop.
+// end sends s and waits for the process to exit. A suspended process is resumed so that it can shut down.
 func (n *devNode) end(s syscall.Signal) error {
 	if err := n.signal(s, true); err != nil {
 		return err
@@ -273,7 +272,7 @@ func (n *devNode) end(s syscall.Signal) error {
 	paused, done, process := n.paused, n.done, n.cmd.Process
 	n.mu.Unlock()
 	if paused && s != syscall.SIGKILL {
-		_ = process.Signal(syscall.SIGCONT) // it has just been there
+		_ = process.Signal(syscall.SIGCONT) // fails only if it has exited
 	}
 	select {
 	case <-done:
@@ -285,7 +284,7 @@ func (n *devNode) end(s syscall.Signal) error {
 	}
 }
 
-// stopAll stops the nodes that run, all at a time, since each hands its leaderships to the others.
+// stopAll stops the running nodes concurrently.
 func (c *devCluster) stopAll() {
 	var all sync.WaitGroup
 	for _, n := range c.nodes {
@@ -304,7 +303,7 @@ func (c *devCluster) stopAll() {
 	all.Wait()
 }
 
-// state is one word for how a node is.
+// state returns down, paused, starting or up.
 func (n *devNode) state() string {
 	n.mu.Lock()
 	running, paused := n.running(), n.paused
@@ -320,7 +319,7 @@ func (n *devNode) state() string {
 	return "starting"
 }
 
-// accepts says whether somebody takes connections at an address.
+// accepts reports whether addr accepts TCP connections.
 func accepts(addr string) bool {
 	conn, err := net.DialTimeout("tcp", addr, 200*time.Millisecond)
 	if err != nil {
@@ -330,7 +329,7 @@ func accepts(addr string) bool {
 	return true
 }
 
-// waitReady returns when every node has said in its log that it is ready.
+// waitReady waits until every node has logged that it is ready.
 func (c *devCluster) waitReady(ctx context.Context) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -348,10 +347,10 @@ func (c *devCluster) waitReady(ctx context.Context) error {
 	return nil
 }
 
-// ready says whether the process has said that it is.
+// ready reports whether the process has logged that it is ready.
 func (n *devNode) ready() bool { return strings.Contains(n.logText(), "msg=ready ") }
 
-// logText is what the newest process has written to its log.
+// logText returns the log output of the latest process.
 func (n *devNode) logText() string {
 	text, err := os.ReadFile(n.path("log"))
 	if err != nil || int64(len(text)) < n.from {
@@ -365,7 +364,7 @@ func (n *devNode) lastLine() string {
 	return strings.TrimPrefix(lines[len(lines)-1], "stele: ")
 }
 
-// prompt does what standard input says, until it says quit or ctx ends. At its end the nodes go on.
+// prompt runs commands from standard input until quit or until ctx is done. The nodes keep running at end of input.
 func (c *devCluster) prompt(ctx context.Context) error {
 	lines := make(chan string)
 	go func() {
@@ -428,11 +427,11 @@ func (c *devCluster) command(ctx context.Context, words []string) error {
 	if err := act(n); err != nil {
 		return err
 	}
-	c.printf("node %d: %s\n", id, map[string]string{"kill": "killed", "stop": "stopped", "start": "started", "pause": "stands still", "resume": "goes on"}[words[0]])
+	c.printf("node %d: %s\n", id, map[string]string{"kill": "killed", "stop": "stopped", "start": "started", "pause": "paused", "resume": "resumed"}[words[0]])
 	return nil
 }
 
-// status shows the processes, and what one of them says of the cluster.
+// status prints the process states and the output of cluster describe.
 func (c *devCluster) status(ctx context.Context) error {
 	t := table{header: []string{"NODE", "STATE", "CLIENTS", "METRICS"}}
 	bootstrap := ""

@@ -2,8 +2,7 @@ package cli
 
 import "syscall"
 
-// devProcess makes a node end with the command that started it, however that ends; and keeps an interrupt at the terminal,
-// which is meant for that command, away from it.
+// devProcess returns attributes that kill a node when its parent exits and shield it from terminal interrupts.
 func devProcess() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }

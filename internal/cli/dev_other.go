@@ -4,5 +4,5 @@ package cli
 
 import "syscall"
 
-// devProcess keeps an interrupt at the terminal, which is meant for the command that started it, away from a node.
+// devProcess returns attributes that shield a node from terminal interrupts.
 func devProcess() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }

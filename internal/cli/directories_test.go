@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// edit replaces what matches in meta.properties of a directory.
+// edit replaces matches of pattern in a directory's meta.properties.
 func edit(t *testing.T, dir, pattern, with string) {
 	t.Helper()
 	path := filepath.Join(dir, "meta.properties")
@@ -40,7 +40,7 @@ func format(t *testing.T, dir string, set ...string) {
 	n.Stop()
 }
 
-// snapshotDir is what is on a disk: names, sizes and contents.
+// snapshotDir returns the names, types and content hashes of all files in dir.
 func snapshotDir(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
@@ -65,8 +65,8 @@ func snapshotDir(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// expectRejectedStart runs serve, which must end with status 1 and one line that holds the words,
-// and leave dir as it is.
+// expectRejectedStart checks that serve exits with status 1, prints one line containing words, and leaves dir
+// unchanged.
 func expectRejectedStart(t *testing.T, dir string, set []string, words ...string) {
 	t.Helper()
 	before := snapshotDir(t, dir)
@@ -82,8 +82,8 @@ func expectRejectedStart(t *testing.T, dir string, set []string, words ...string
 	}
 }
 
-// M-003: A fresh start writes meta.properties version 1 with three ids, and a restart
-// keeps them. Without directory.id a new one is written; a reserved one is refused.
+// M-003: A first start writes meta.properties version 1 with three IDs, and a restart keeps them. A missing
+// directory.id is generated; a reserved one is rejected.
 func TestM003_directory_ids(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -100,9 +100,8 @@ func TestM003_directory_ids(t *testing.T) {
 	expectRejectedStart(t, dir, nil, "meta.properties", "AAAAAAAAAAAAAAAAAAAAAw", "reserved")
 }
 
-// A directory that lost only its meta.properties holds somebody's data: the refusal says to restore the file, and
-// not to empty the directory.
-func TestLostMetaPropertiesIsNoReasonToEmptyADirectory(t *testing.T) {
+// If only meta.properties is lost, the error advises restoring it rather than emptying the directory.
+func TestLostMetaPropertiesAdvisesRestore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
@@ -118,8 +117,7 @@ func TestLostMetaPropertiesIsNoReasonToEmptyADirectory(t *testing.T) {
 	}
 }
 
-// M-003: The metadata directory of a voter that lost its directory.id gets one back: its own, since under another
-// it would be a stranger to its quorum. The node starts.
+// M-003: A voter whose meta.properties lost directory.id recovers the original ID from its quorum state and starts.
 func TestM003_directory_id_of_a_voter(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -146,8 +144,8 @@ func TestM003_new_directory_id(t *testing.T) {
 	}
 }
 
-// M-004: When one of two directories is of another cluster or another node, the start is
-// refused, and the message names the file and both values.
+// M-004: Startup fails if one of two directories belongs to another cluster or node, and the error names the file and
+// both values.
 func TestM004_other_cluster_or_node(t *testing.T) {
 	t.Parallel()
 	parent := t.TempDir()
@@ -161,9 +159,8 @@ func TestM004_other_cluster_or_node(t *testing.T) {
 	expectRejectedStart(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
 }
 
-// A directory that is newer, of something else, unreadable, or in use is refused in one
-// line, and stays as it is.
-func TestDirectoriesThatAreRefused(t *testing.T) {
+// A newer, foreign, unreadable or locked directory is rejected with one line and left unchanged.
+func TestUnusableDirectoriesAreRejected(t *testing.T) {
 	t.Parallel()
 	t.Run("newer", func(t *testing.T) {
 		t.Parallel()

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// followInterval is how often --follow asks for what is new.
+// followInterval is the polling interval of --follow.
 const followInterval = 500 * time.Millisecond
 
 type eventsOptions struct {
@@ -37,14 +37,14 @@ func newEvents(e *env) *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use:   "events",
-		Short: "Show what happened in the cluster, why, who did it and what it cost",
-		Long: `Show what happened in the cluster, why, who did it and what it cost: elections, changes
-of in-sync replicas, truncations, retention, rebalances, offsets out of range, commits
-without an epoch, changed settings, disks that fill. Oldest first, times in UTC; a !
-marks a warning. With --output json each event is one line.
+		Short: "Show cluster events with their cause, actor and impact",
+		Long: `Show cluster events with their cause, actor and impact: elections, ISR changes, truncation,
+retention, rebalances, out-of-range fetches, commits without an epoch, config changes and
+low disk space. Events are listed oldest first, in UTC; ! marks a warning. --output json
+prints one event per line.
 
-Events are read from the brokers' memory and from the topic ` + ledger.Topic + `, which the
-first reader has created. They can be read with a full disk and without a controller.`,
+Events are read from the brokers' memory and from the topic ` + ledger.Topic + `, which is
+created on first use. They remain readable with a full disk and without a controller.`,
 		Example: `  stele events --since 1h
   stele events --group billing --follow
   stele events --topic orders --partition 3 --kind election,truncation
@@ -80,11 +80,11 @@ first reader has created. They can be read with a full disk and without a contro
 	flags.Int32VarP(&o.partition, "partition", "p", -1, "only events of this partition, and of its topic as a whole")
 	flags.StringVarP(&o.group, "group", "g", "", "only events of this group")
 	flags.Int32Var(&o.node, "node", -1, "only events that this node recorded")
-	flags.DurationVar(&o.since, "since", 0, "only events that are not older, such as 30m")
-	flags.IntVarP(&o.last, "last", "n", 100, "only so many of the newest; 0 for all")
-	flags.BoolVar(&o.warnings, "warnings", false, "only events in which something was lost, or is about to be")
-	flags.BoolVar(&o.internal, "internal", false, "also the routine events of topics whose names begin with __")
-	flags.BoolVarP(&o.follow, "follow", "f", false, "go on showing events as they happen")
+	flags.DurationVar(&o.since, "since", 0, "only events newer than this, such as 30m")
+	flags.IntVarP(&o.last, "last", "n", 100, "show at most this many of the newest events; 0 for all")
+	flags.BoolVar(&o.warnings, "warnings", false, "only warnings: actual or imminent loss")
+	flags.BoolVar(&o.internal, "internal", false, "include routine events of topics whose names begin with __")
+	flags.BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
 	_ = cmd.RegisterFlagCompletionFunc("kind", cobra.FixedCompletions(kinds, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
 }
@@ -129,7 +129,7 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 		select {
 		case <-ctx.Done():
 		case <-time.After(followInterval):
-			events, gaps = reader.NextAvailable(ctx) // brokers come and go while it follows
+			events, gaps = reader.NextAvailable(ctx) // tolerate broker restarts
 			events = slices.DeleteFunc(events, o.excludes)
 		}
 		if ctx.Err() != nil {
@@ -138,7 +138,7 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 	}
 }
 
-// showEvents prints each event as one line, so that grep and jq can take them as they come.
+// showEvents prints one line per event, for streaming into grep or jq.
 func (e *env) showEvents(indent string, events []*ledger.Event) (err error) {
 	for _, event := range events {
 		if e.output == "json" {
@@ -191,7 +191,7 @@ func eventLine(e *ledger.Event) string {
 // eventsShown limits the events printed below a table. JSON output has all of them.
 const eventsShown = 20
 
-// showRecentEvents prints the newest events below what they explain, and what is known to be missing.
+// showRecentEvents prints the newest events and any gaps.
 func (e *env) showRecentEvents(events []*ledger.Event, gaps []string) error {
 	if len(events) > eventsShown {
 		e.printLine("  the last %d of %d events (--output json has all):", eventsShown, len(events))

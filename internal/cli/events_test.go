@@ -19,7 +19,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// What is done to a topic and a group is there in order, each filter takes its part, and what was refused is no event.
+// Topic and group operations appear as ordered events, each filter selects its subset, and rejected operations record
+// none.
 func TestEvents(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
@@ -66,7 +67,7 @@ func TestEvents(t *testing.T) {
 	fails(t, 1, []string{"partition", "history", "t-nowhere", "0"}, "no such topic")
 }
 
-// --follow shows what happens after it began, and nothing twice.
+// --follow prints each new event exactly once.
 func TestEventsFollow(t *testing.T) {
 	t.Parallel()
 	addr := startWithGroups(t, "group.initial.rebalance.delay.ms=0").Addr("PLAINTEXT").String()
@@ -87,8 +88,8 @@ func TestEventsFollow(t *testing.T) {
 	}
 }
 
-// The topic is made for the first reader and is internal; with it events outlive their process, the last ones too.
-// Without it they do not, and it is never made.
+// The first reader creates the internal event topic, which preserves all events across a restart. If the topic is
+// disabled, events are lost at a restart.
 func TestEventsOutliveARestart(t *testing.T) {
 	t.Parallel()
 	for setting, retained := range map[string]int{"ledger.topic.enable=true": 1, "ledger.topic.enable=false": 0} {
@@ -123,7 +124,7 @@ func TestEventsOutliveARestart(t *testing.T) {
 	}
 }
 
-// Records that a client has put into the topic hide no event, break no output and do not steer the terminal.
+// Forged records in the event topic cannot hide events, break the output or inject terminal escapes.
 func TestEventsFromAPoisonedTopic(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
@@ -160,8 +161,8 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	}
 }
 
-// Any client can name a group, a transaction or itself, and an operator's terminal shows the name.
-func TestNamesDoNotSteerTheTerminal(t *testing.T) {
+// Client-supplied group, transaction and client names cannot inject terminal escapes.
+func TestNamesCannotInjectTerminalEscapes(t *testing.T) {
 	t.Parallel()
 	const name = "a\x1b[2J\nb\tc"
 	var out strings.Builder
@@ -173,7 +174,7 @@ func TestNamesDoNotSteerTheTerminal(t *testing.T) {
 	}
 }
 
-// startWithGroups starts a node whose coordinator is there.
+// startWithGroups starts a node and waits for its group coordinator.
 func startWithGroups(t *testing.T, set ...string) *node.Node {
 	t.Helper()
 	n, err := startFor(t.Context(), t.TempDir(), append([]string{"offsets.topic.num.partitions=1"}, set...)...)

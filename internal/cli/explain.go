@@ -15,26 +15,27 @@ func newGroupExplain(e *env) *cobra.Command {
 	var interval, since time.Duration
 	cmd := &cobra.Command{
 		Use:   "explain GROUP",
-		Short: "Say how a group stands, partition by partition, and what to do",
-		Long: `Say how a group stands, partition by partition, and what to do: whether the committed
-offset is still in the log and would pass the check of its leader epoch, and if not,
-from where on the log is another; how far behind it is, in records and in time; when
-retention takes what is not consumed; who consumes it; and which transaction holds
-read_committed consumers up. From the brokers' events (see stele events) it adds how
-that came about, and jumps that are over already. Against Apache Kafka it says all but that.`,
+		Short: "Diagnose a consumer group per partition and suggest actions",
+		Long: `Diagnose a consumer group per partition and suggest actions. The report shows whether each
+committed offset is in range and passes leader epoch validation, where the log diverged, the
+lag in records and time, when retention will delete unconsumed records, the assigned member,
+and any transaction that blocks read_committed consumers.
+
+Causes and past offset resets come from the brokers' events (see stele events). Everything
+else also works against Apache Kafka.`,
 		Example: `  stele group explain billing
   stele group explain billing --output json
   stele group explain billing --watch --interval 10s`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if interval <= 0 {
-				return usagef("--interval %v: a positive duration", interval)
+				return usagef("--interval %v: expected a positive duration", interval)
 			}
 			return e.explainGroup(cmd, args[0], watch, interval, since)
 		},
 	}
-	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "look again and again, with the rates of producers and consumers")
-	cmd.Flags().DurationVar(&interval, "interval", 5*time.Second, "how long to wait between two looks")
+	cmd.Flags().BoolVarP(&watch, "watch", "w", false, "repeat the report, adding produce and consume rates")
+	cmd.Flags().DurationVar(&interval, "interval", 5*time.Second, "time between reports with --watch")
 	cmd.Flags().DurationVar(&since, "since", 24*time.Hour, "how far back to show events")
 	return cmd
 }
@@ -71,7 +72,7 @@ func (e *env) explainGroup(cmd *cobra.Command, group string, watch bool, interva
 	}
 }
 
-// showExplanation prints one look.
+// showExplanation prints one report. again separates it from the previous one.
 func (e *env) showExplanation(x admin.Explanation, again bool) error {
 	if e.output == "json" {
 		return e.json(x)

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// incident is a group made for one test, and what to make trouble with.
+// incident is a topic and group created for one test, with a client to manipulate them.
 type incident struct {
 	t    *testing.T
 	name string // of the topic and the group
@@ -32,7 +32,7 @@ func newIncident(t *testing.T) *incident {
 	return &incident{t, name, kadm.NewClient(client)}
 }
 
-// commit commits for partition 0 as any client may.
+// commit commits an offset for partition 0.
 func (i *incident) commit(offset int64, epoch int32) {
 	i.t.Helper()
 	if err := i.adm.CommitAllOffsets(i.t.Context(), i.name, kadm.Offsets{i.name: {0: {Topic: i.name, At: offset, LeaderEpoch: epoch}}}); err != nil {
@@ -40,7 +40,7 @@ func (i *incident) commit(offset int64, epoch int32) {
 	}
 }
 
-// explained is the finding about partition 0; the text has to hold the words too, and to come within 2 seconds.
+// explained returns the diagnosis of partition 0. It checks that the text contains words and arrives within 2 seconds.
 func (i *incident) explained(finding string, words ...string) admin.Explanation {
 	i.t.Helper()
 	x := asJSON[admin.Explanation](i.t, "group", "explain", i.name)
@@ -56,7 +56,7 @@ func (i *incident) explained(finding string, words ...string) admin.Explanation 
 	return x
 }
 
-// A group that has read everything is said to be fine; one that nobody consumes is told what waits for it, and how old that is.
+// A caught-up group is reported as fine. A group without consumers is reported with its lag in records and time.
 func TestExplainFine(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
@@ -70,7 +70,7 @@ func TestExplainFine(t *testing.T) {
 	fails(t, 1, []string{"group", "explain", "g-nowhere"}, "no such group", "stele group list")
 }
 
-// Retention that overtook a committed offset: how many records are lost, and where the consumer will go.
+// A commit below the log start offset is reported with the number of lost records and the reset position.
 func TestExplainBelowLogStart(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
@@ -81,7 +81,7 @@ func TestExplainBelowLogStart(t *testing.T) {
 	i.explained(admin.FindingBelowLogStart, "5 records from 3 to 7 were deleted before they were consumed: the log starts at 8", "earliest goes to 8, latest skips 2 records more")
 }
 
-// A commit beyond the end without an epoch cannot be explained further; one of an epoch that the topic never had is of another topic.
+// A commit beyond the log end without an epoch has no known cause. An unknown epoch indicates a recreated topic.
 func TestExplainBeyond(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
@@ -90,12 +90,12 @@ func TestExplainBeyond(t *testing.T) {
 	i.commit(10, -1)
 	i.explained(admin.FindingUnchecked, "the commit has no epoch")
 	i.commit(5, 77)
-	i.explained(admin.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "made anew")
+	i.explained(admin.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
 	i.commit(50, 0)
-	i.explained(admin.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit", "go on at 10")
+	i.explained(admin.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit", "resume at 10")
 }
 
-// With --watch it looks again and again, until it is interrupted, which is no failure.
+// --watch repeats until it is interrupted, and then exits successfully.
 func TestExplainWatch(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/display"
 )
 
-// recordPrinter compiles a format.
+// recordPrinter compiles --format into a function that prints one record.
 func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
 	if format == "json" {
 		return printJSON, nil
@@ -49,7 +49,7 @@ func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
 			i++
 			field, ok := fields[format[i]]
 			if !ok {
-				return nil, usagef("--format %q: %%%c is no field; use %%k %%v %%h %%t %%p %%o %%e %%T %%%%", format, format[i])
+				return nil, usagef("--format %q: %%%c is not a field; use %%k %%v %%h %%t %%p %%o %%e %%T %%%%", format, format[i])
 			}
 			pieces = append(pieces, field)
 		case format[i] == '\\' && i+1 < len(format) && strings.IndexByte("nt", format[i+1]) >= 0:
@@ -78,8 +78,7 @@ func writeBytes(b *strings.Builder, data []byte) {
 	b.Write(data)
 }
 
-// jsonRecord is one record for scripts. Bytes that are not UTF-8 are given in
-// base64, in a field that says so.
+// jsonRecord is the JSON form of a record. Data that is not UTF-8 goes into the Base64 fields.
 type jsonRecord struct {
 	Topic       string               `json:"topic"`
 	Partition   int32                `json:"partition"`

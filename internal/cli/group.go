@@ -21,7 +21,7 @@ import (
 func newGroup(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "group",
-		Short: "List, describe and delete consumer groups, and move their offsets",
+		Short: "List, describe, diagnose and delete consumer groups, and reset their offsets",
 		Example: `  stele group list
   stele group describe billing`,
 		Args: cobra.NoArgs,
@@ -65,8 +65,7 @@ func newGroupList(e *env) *cobra.Command {
 // groupStates are the states of every kind of group, as Kafka names them.
 var groupStates = []string{"Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Assigning", "Reconciling", "NotReady"}
 
-// parseGroupStates reads states in any case: a broker lists no group for a name that
-// it does not know.
+// parseGroupStates validates state names, ignoring case. A broker would return an empty list for an unknown state.
 func parseGroupStates(texts []string) ([]string, error) {
 	var states []string
 	for _, text := range texts {
@@ -155,22 +154,21 @@ func newGroupReset(e *env) *cobra.Command {
 	var to string
 	cmd := &cobra.Command{
 		Use:   "reset-offsets GROUP",
-		Short: "Move the committed offsets of a group that has no members",
-		Long: `Move the committed offsets of a group that has no members.
+		Short: "Reset the committed offsets of a group that has no members",
+		Long: `Reset the committed offsets of a group that has no members.
 
-Without --execute nothing changes: the plan is printed. Offsets are committed with
-the leader epoch of the record before them where the broker knows it, so that a
-consumer can tell later whether the log was truncated below its position.
+Without --execute the new offsets are only printed. Offsets are committed with a leader
+epoch if the broker reports one, so that consumers can detect later truncation.
 
---to takes earliest, latest, an offset, a time (2026-01-31T10:00:00Z), a duration
-back from now (-1h), or +n / -n offsets from the present position. What is before the
-start or after the end of a log becomes its start or end.`,
+--to accepts earliest, latest, an offset, a time (2026-01-31T10:00:00Z), a duration
+before now (-1h), or +n / -n relative to the committed offset. The result is clamped
+to the start and end of the log.`,
 		Example: `  stele group reset-offsets billing --topic orders --to earliest
   stele group reset-offsets billing --topic orders --to 2026-01-31T10:00:00Z --execute`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if to == "" || len(target.Topics) == 0 {
-				return usagef("group reset-offsets %s: say where: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n", args[0])
+				return usagef("group reset-offsets %s: required flags: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n", args[0])
 			}
 			var err error
 			if target.To, err = parsePosition(to, time.Now()); err != nil {
@@ -181,9 +179,9 @@ start or after the end of a log becomes its start or end.`,
 			})
 		},
 	}
-	cmd.Flags().StringArrayVarP(&target.Topics, "topic", "t", nil, "topic whose offsets move; may be repeated")
+	cmd.Flags().StringArrayVarP(&target.Topics, "topic", "t", nil, "topic whose offsets are reset; may be repeated")
 	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, a time, a duration such as -1h, or +n / -n")
-	cmd.Flags().BoolVar(&target.Execute, "execute", false, "do it; without this the plan is only shown")
+	cmd.Flags().BoolVar(&target.Execute, "execute", false, "apply the change instead of previewing it")
 	return cmd
 }
 
@@ -200,14 +198,14 @@ func (e *env) resetOffsets(ctx context.Context, adm *kadm.Client, group string, 
 		return err
 	}
 	if isNew {
-		text := "note: there is no group %s yet; --execute makes it\n"
+		text := "note: there is no group %s yet; --execute creates it\n"
 		if target.Execute {
-			text = "note: there was no group %s; it was made\n"
+			text = "note: there was no group %s; it was created\n"
 		}
 		fmt.Fprintf(e.err, text, group)
 	}
 	if !target.Execute {
-		e.printLine("nothing was changed; add --execute to do it")
+		e.printLine("nothing was changed; add --execute to apply")
 	}
 	return nil
 }
@@ -234,5 +232,5 @@ func parsePosition(text string, now time.Time) (admin.Position, error) {
 			return admin.Position{Kind: admin.FromTime, Value: at.UnixMilli()}, nil
 		}
 	}
-	return admin.Position{}, usagef("%q is no position: write earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a duration back such as -1h", text)
+	return admin.Position{}, usagef("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
 }

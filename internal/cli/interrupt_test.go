@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// watched is a buffer that tells when it holds some text.
+// watched is a buffer that signals when it contains a given text.
 type watched struct {
 	mu   sync.Mutex
 	b    bytes.Buffer
@@ -30,8 +30,8 @@ func (w *watched) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// An interrupted consumer has committed what it printed, leaves its group, and ends with
-// status 0; while it runs the group is described with its member.
+// A running consumer is listed as a member. When interrupted, it commits the printed records, leaves the group and
+// exits with status 0.
 func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-interrupt", "g-interrupt")

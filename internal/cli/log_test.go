@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Dump and verify read what a node wrote, decode the internal topics, and name a damaged
-// byte by file, position and offset, with status 1.
+// Dump and verify read a node's files and decode internal topics. Corruption is reported by file, position and offset,
+// with status 1.
 func TestLogDumpAndVerify(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -95,12 +95,11 @@ func TestLogDumpAndVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	args = []string{"log", "dump", unknown}
-	check(t, local(args...), 2, args, "no file that dump knows")
+	check(t, local(args...), 2, args, "supported file")
 }
 
-// Every damage to what can be rebuilt, or cannot, is named with its file: producer snapshots, the index of aborted
-// transactions, the metadata log's snapshots and state, checkpoints and meta.properties; of Stele's directories and of
-// Kafka's.
+// Verify names the corrupt file for producer snapshots, transaction indexes, metadata snapshots, quorum state,
+// checkpoints and meta.properties, in Stele and Kafka directories.
 func TestLogVerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	local := func(args ...string) result { return runAt("127.0.0.1:1", "", args...) }
@@ -134,7 +133,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		damage     func([]byte) []byte
 		says       string
 	}{
-		{kafkas, "idempotent-0/00000000000000000021.snapshot", func(b []byte) []byte { // another last sequence, under a good checksum
+		{kafkas, "idempotent-0/00000000000000000021.snapshot", func(b []byte) []byte { // wrong last sequence with a valid checksum
 			b[10+13]--
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
@@ -187,7 +186,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			t.Errorf("%s: %s", dir, r.out)
 		}
 	}
-	// A partition that the metadata does not know is unusual, and no damage; also where the metadata lies elsewhere.
+	// A partition missing from the metadata is a note, not a problem, even with a separate metadata directory.
 	elsewhere := t.TempDir()
 	if err := os.CopyFS(filepath.Join(elsewhere, "unknown-0"), os.DirFS(filepath.Join(kafkas, "codecs-0"))); err != nil {
 		t.Fatal(err)
@@ -197,8 +196,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 	}
 }
 
-// Records of kinds that this version does not know, or of versions beyond those it knows, are shown as they are, with
-// the reason; nothing of a record makes dump fail.
+// Records of unknown types or versions are dumped raw with the reason, and never fail the dump.
 func TestLogDumpOfUnknownRecords(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "__consumer_offsets-0")
@@ -209,7 +207,7 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 	for _, kv := range [][2]string{
 		{"\x00\x63\x00\x01g", "\x00\x00"},          // type 99
 		{"\x00\x03\x00\x01g", "\x00\x07\x01"},      // ConsumerGroupMetadata of version 7
-		{"\x00\x03\x00\x09g", "\x00\x00\x01"},      // its key cut short
+		{"\x00\x03\x00\x09g", "\x00\x00\x01"},      // truncated key
 		{"\x00\x05\x00\x01g\x00\x01m", "\x00\x00"}, // a member without a body
 		{"\x00\x0a\x00\x01g\x00\x01m", "\x00\x00\x01"},
 		{"", "x"},
@@ -233,8 +231,7 @@ func TestLogDumpOfUnknownRecords(t *testing.T) {
 	}
 }
 
-// A directory that is being written to, with segments that roll and go, is verified without a false alarm, and a
-// damage in it is still found.
+// Verify reports no false problems while segments are written, rolled and deleted, and still finds corruption.
 func TestLogVerifyUnderLoad(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

@@ -14,7 +14,7 @@ import (
 func newLog(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "log",
-		Short: "Look into the files of a data directory, and check them",
+		Short: "Dump and verify the files of a data directory",
 		Example: `  stele log dump --records stele-data/orders-0
   stele log verify stele-data`,
 		Args: cobra.NoArgs,
@@ -28,17 +28,18 @@ func newLogDump(e *env) *cobra.Command {
 	var o inspect.DumpOptions
 	cmd := &cobra.Command{
 		Use:   "dump FILE|DIR...",
-		Short: "Show what is in the files of a data directory: batches, records, indexes, snapshots, checkpoints",
-		Long: `Show what is in the files of a data directory, Stele's or Kafka's. Of a partition: .log,
-.index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint, partition.metadata. Of
-the metadata log also its .checkpoint snapshots, quorum-state and raft-state. Beside the
-partitions: meta.properties, the *-offset-checkpoint files, .kafka_cleanshutdown,
-bootstrap.checkpoint. Of a directory every such file is shown.
+		Short: "Print batches, records, indexes, snapshots and checkpoints",
+		Long: `Print files of a Stele or Kafka data directory. For a directory, all supported files are printed:
 
-Records of __consumer_offsets, __transaction_state and __cluster_metadata are decoded;
-what this version does not know is shown as it is, with the reason. Files may be those
-of a running node; its newest batch may then look torn. With --output json each entry
-is one line.`,
+  partition       .log, .index, .timeindex, .txnindex, .snapshot, leader-epoch-checkpoint,
+                  partition.metadata
+  metadata log    also .checkpoint snapshots, quorum-state, raft-state
+  data directory  meta.properties, *-offset-checkpoint, .kafka_cleanshutdown,
+                  bootstrap.checkpoint
+
+Records of __consumer_offsets, __transaction_state and __cluster_metadata are decoded; unknown
+records are printed raw, with the reason. On a running node the last batch may appear
+incomplete. --output json prints one entry per line.`,
 		Example: `  stele log dump stele-data/orders-0
   stele log dump --records stele-data/orders-0/00000000000000000000.log
   stele log dump --records --output json stele-data/__consumer_offsets-7 | jq .
@@ -57,18 +58,16 @@ is one line.`,
 func newLogVerify(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "verify DIR...",
-		Short: "Check every invariant of a data directory or of one partition; status 1 if one does not hold",
-		Long: `Check a data directory, or the directory of one partition, Stele's or Kafka's: every
-batch's bytes and records; that offsets rise and leader epochs never fall; that indexes,
-producer snapshots, the index of aborted transactions and the epoch checkpoint agree with
-the batches. Of the metadata log also that every record follows from those before it, that
-each snapshot holds what the log does, and that raft-state and quorum-state fit. Of a data
-directory also meta.properties, its checkpoints, and that its partitions are the ones that
-the metadata knows.
+		Short: "Check a data directory or partition for corruption",
+		Long: `Check a Stele or Kafka data directory, or one partition:
 
-The exit status is 0 when all of it holds and 1 when not; then each line names the
-file, the offset, and what is wrong. A directory that a running node has open is checked
-too: what is found is looked for a second time, so that a write under way is no problem.`,
+  partition       batches and records are valid; offsets increase and leader epochs never
+                  decrease; indexes, producer snapshots and the epoch checkpoint match the log
+  metadata log    records replay; snapshots, raft-state and quorum-state match the log
+  data directory  meta.properties and checkpoints are valid; partitions match the metadata
+
+Each problem is printed with its file and offset, and makes the exit status 1. If a node is
+running on the directory, problems are rechecked to rule out writes in progress.`,
 		Example: `  stele log verify stele-data
   stele log verify stele-data/orders-0 --output json
   stele log verify /var/lib/kafka/data`,

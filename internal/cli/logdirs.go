@@ -16,7 +16,7 @@ func newClusterLogDirs(e *env) *cobra.Command {
 	var replicas bool
 	cmd := &cobra.Command{
 		Use:   "log-dirs",
-		Short: "Show each broker's log directories, what is free on them and what they hold",
+		Short: "Show the size and free space of each broker's log directories",
 		Example: `  stele cluster log-dirs
   stele cluster log-dirs --replicas
   stele cluster log-dirs --output json`,
@@ -41,9 +41,9 @@ func newClusterLogDirs(e *env) *cobra.Command {
 	return cmd
 }
 
-// diskTable shows a person the volumes: how full they are, and of those that fill, when they will be and what fills them.
+// diskTable lists each volume's free space and, if it is filling, the forecast and the fastest-growing topics.
 func diskTable(views []admin.LogDir) table {
-	t := table{header: []string{"BROKER", "DIR", "STATE", "FREE", "VOLUME", "ROOM", "FULL IN", "GROWING"}}
+	t := table{header: []string{"BROKER", "DIR", "STATE", "FREE", "VOLUME", "SPACE", "FULL IN", "GROWING"}}
 	for _, v := range views {
 		level, left, growing := "plenty", "-", "-"
 		if v.State == "offline" {

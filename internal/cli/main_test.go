@@ -28,8 +28,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// The node that most tests talk to: started by the first that asks, stopped before
-// leaks are looked for.
+// shared is the node that most tests use. It starts on first use and stops before the leak check.
 var shared struct {
 	sync.Mutex
 	n    *node.Node
@@ -86,7 +85,7 @@ func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error
 	return n, nil
 }
 
-// result is what became of one command.
+// result is the exit status and output of a command.
 type result struct {
 	status   int
 	out, err string
@@ -104,7 +103,7 @@ func runAt(bootstrap, stdin string, args ...string) result {
 	return result{status, out.String(), errs.String()}
 }
 
-// ok runs a command that must succeed, and returns what it wrote.
+// ok runs a command that must succeed, and returns its output.
 func ok(t *testing.T, stdin string, args ...string) string {
 	t.Helper()
 	r := run(t, stdin, args...)
@@ -114,7 +113,7 @@ func ok(t *testing.T, stdin string, args ...string) string {
 	return r.out
 }
 
-// asJSON runs a command with --output json and reads its answer.
+// asJSON runs a command with --output json and decodes the output.
 func asJSON[T any](t *testing.T, args ...string) T {
 	t.Helper()
 	var value T
@@ -125,8 +124,7 @@ func asJSON[T any](t *testing.T, args ...string) T {
 	return value
 }
 
-// fails runs a command that must fail with this status, in one line that holds every
-// one of the words.
+// fails checks that a command exits with status and prints one error line containing all words.
 func fails(t *testing.T, status int, args []string, words ...string) {
 	t.Helper()
 	check(t, run(t, "", args...), status, args, words...)
@@ -144,7 +142,7 @@ func check(t *testing.T, r result, status int, args []string, words ...string) {
 	}
 }
 
-// fresh removes what an earlier run of the same test left on the shared node (-count).
+// fresh deletes topics and groups left on the shared node by an earlier run (-count).
 func fresh(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {

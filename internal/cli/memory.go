@@ -15,16 +15,14 @@ import (
 )
 
 const (
-	// memoryFloor is the collector's soft limit while little is alive. What requests may
-	// hold at once is bounded by queued.max.request.bytes; without a limit the collector
-	// would let as much garbage again pile up behind them.
+	// memoryFloor is the soft memory limit while the live heap is small. queued.max.request.bytes bounds live request
+	// memory, but without a limit the collector would allow as much garbage on top.
 	memoryFloor = 128 << 20
-	// memoryInterval is how often the limit is set anew.
+	// memoryInterval is how often the limit is recomputed.
 	memoryInterval = 5 * time.Second
 
-	// A node that allocates less than quietBytes between two looks and holds more than half
-	// as much again as is alive, and wasteFloor, gives that back, at most every giveBack: what
-	// a start or a storm took is not kept for the next one.
+	// A node is idle if it allocates less than quietBytes per memoryInterval. An idle node returns unused heap to the
+	// operating system if that exceeds both wasteFloor and half the live heap, at most once per releaseInterval.
 	quietBytes      = 4 << 20
 	wasteFloor      = 8 << 20
 	releaseInterval = 30 * time.Second
@@ -59,11 +57,11 @@ func manageMemory(ctx context.Context) {
 	}
 }
 
-// memoryUse is what the runtime says of the heap, in bytes.
+// memoryUse holds the runtime's heap statistics, in bytes.
 type memoryUse struct {
 	live      int64 // after the last collection
-	held      int64 // objects, dead ones too, and what is kept for more
-	allocated int64 // over time
+	held      int64 // live and dead objects, plus free spans
+	allocated int64 // cumulative
 }
 
 func (m *memoryUse) read() {

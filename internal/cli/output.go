@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/display"
 )
 
-// table is what a command shows a person: a header and rows of cells.
+// table is the text output of a command.
 type table struct {
 	header []string
 	rows   [][]string
@@ -24,8 +24,7 @@ func (t *table) add(cells ...any) {
 	t.rows = append(t.rows, row)
 }
 
-// show prints value as JSON for scripts, or t for people. Both hold the same
-// facts; field names in JSON are the table's words in lower camel case.
+// show prints value as JSON or t as a table, depending on --output.
 func (e *env) show(value any, t table) error {
 	if e.output == "json" {
 		return e.json(value)
@@ -47,7 +46,7 @@ func (e *env) json(value any) error {
 	return encoder.Encode(value)
 }
 
-// printLine writes one line for people; scripts that asked for JSON do not get it.
+// printLine prints one line, removing control characters from string arguments. It prints nothing with --output json.
 func (e *env) printLine(format string, args ...any) {
 	if e.output != "json" {
 		for i, arg := range args {
@@ -59,7 +58,7 @@ func (e *env) printLine(format string, args ...any) {
 	}
 }
 
-// describeEach looks each name up, then shows them all: nothing is printed when one of them fails.
+// describeEach describes all names before printing any, so that a failure prints nothing.
 func describeEach[V any](e *env, names []string, show func(V) error, describe func(name string) (V, error)) error {
 	views := make([]V, 0, len(names))
 	for _, name := range names {

@@ -28,11 +28,11 @@ func newPartitionElect(e *env) *cobra.Command {
 	var all, unclean bool
 	cmd := &cobra.Command{
 		Use:   "elect [TOPIC-PARTITION...]",
-		Short: "Give leadership back to the preferred replicas, or, without a leader, to any that lives",
-		Long: `Give leadership back to the preferred replicas: the first of each list, if it is in sync.
+		Short: "Run a preferred or unclean leader election",
+		Long: `Elect the preferred replica (the first in the assignment) if it is in sync.
 
-With --unclean a partition without a leader gets one that is not in sync, if no other lives: what it
-had not copied is lost. That is for those whose other replicas will not come back.`,
+With --unclean, a leaderless partition may elect an out-of-sync replica. Records that this
+replica lacks are lost, so use it only if the in-sync replicas will not return.`,
 		Example: `  stele partition elect --all
   stele partition elect orders-0 orders-3
   stele partition elect --unclean orders-3`,
@@ -51,21 +51,21 @@ had not copied is lost. That is for those whose other replicas will not come bac
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false, "all partitions that are not led by their preferred replica")
-	cmd.Flags().BoolVar(&unclean, "unclean", false, "elect also a replica that is not in sync, where there is no leader: records may be lost")
+	cmd.Flags().BoolVar(&unclean, "unclean", false, "allow an out-of-sync leader for leaderless partitions; records may be lost")
 	return cmd
 }
 
-// partitionsByTopic reads names such as orders-3.
+// partitionsByTopic parses names such as orders-3.
 func partitionsByTopic(names []string) (map[string][]int32, error) {
 	topics := map[string][]int32{}
 	for _, name := range names {
 		at := strings.LastIndexByte(name, '-')
 		if at <= 0 {
-			return nil, usagef("%s is no partition: write TOPIC-PARTITION, such as orders-3", name)
+			return nil, usagef("%s is not a partition: write TOPIC-PARTITION, such as orders-3", name)
 		}
 		id, err := strconv.ParseInt(name[at+1:], 10, 32)
 		if err != nil || id < 0 {
-			return nil, usagef("%s is no partition: write TOPIC-PARTITION, such as orders-3", name)
+			return nil, usagef("%s is not a partition: write TOPIC-PARTITION, such as orders-3", name)
 		}
 		topics[name[:at]] = append(topics[name[:at]], int32(id))
 	}

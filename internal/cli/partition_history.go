@@ -17,17 +17,17 @@ import (
 func newPartitionHistory(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "history TOPIC PARTITION",
-		Short: "Show a partition's leader epochs, and its changes of in-sync replicas and truncations",
-		Long: `Show a partition's leader epochs: which offsets of the log each has written, who led,
-since when and why; then its changes of in-sync replicas, truncations and moves of the
-log start. An epoch without offsets wrote nothing that is still in the log.
+		Short: "Show a partition's leader epochs, ISR changes and truncations",
+		Long: `Show each leader epoch of a partition with its offset range, leader, election time and cause,
+followed by ISR changes, truncations and log start offset changes. An epoch without offsets
+has no records in the log.
 
-Apache Kafka tells the epochs, their offsets and the times of their first records.`,
+Against Apache Kafka, only the epochs, offsets and first record times are available.`,
 		Example: `  stele partition history orders 3
   stele partition history orders-3 --output json`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if at := strings.LastIndexByte(args[0], '-'); len(args) == 1 { // as output names partitions
+			if at := strings.LastIndexByte(args[0], '-'); len(args) == 1 { // TOPIC-PARTITION
 				if at <= 0 {
 					return usagef("partition history: PARTITION is missing: write orders 3, or orders-3")
 				}

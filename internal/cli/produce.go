@@ -33,8 +33,8 @@ type produceOptions struct {
 	file         string
 }
 
-// How large lines may be. By default each fits into a batch that a topic takes by
-// default; at most, into a request that a broker takes by default.
+// Line size limits, in bytes. The default fits the default max.message.bytes; the maximum fits the default
+// socket.request.max.bytes.
 const (
 	batchBytes     = 1 << 20
 	batchOverhead  = 4 << 10 // of a batch with one record, without its headers
@@ -58,12 +58,12 @@ func newProduce(e *env) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVarP(&o.keySeparator, "key-separator", "k", "", "what separates key and value in a line (none: the line is the value, the key is null)")
-	flags.StringVar(&o.nullToken, "null", "", "a key or value that reads exactly so is null")
+	flags.StringVarP(&o.keySeparator, "key-separator", "k", "", "separator between key and value (default: the line is the value, the key is null)")
+	flags.StringVar(&o.nullToken, "null", "", "text that represents a null key or value")
 	flags.StringArrayVarP(&o.headers, "header", "H", nil, "header name=value for every record; may be repeated")
 	flags.Int32VarP(&o.partition, "partition", "p", -1, "partition to write to (-1: chosen by key)")
 	flags.StringVarP(&o.compression, "compression", "z", "none", "none, gzip, snappy, lz4 or zstd")
-	flags.StringVarP(&o.acks, "acks", "a", "all", "all, 1 or 0: who must have a record before it counts as written")
+	flags.StringVarP(&o.acks, "acks", "a", "all", "required acknowledgements: all, 1 or 0")
 	flags.IntVar(&o.maxLine, "max-line-bytes", defaultMaxLine, "longest line accepted; the topic's max.message.bytes must allow it too")
 	flags.StringVar(&o.file, "file", "", "read lines from this file instead of standard input")
 	flags.BoolVarP(&o.verbose, "verbose", "v", false, "print partition and offset of each record written")
@@ -77,7 +77,7 @@ func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, e
 		return nil, usagef("--max-line-bytes %d: use 1 to %d", o.maxLine, maxLineLimit)
 	}
 	if o.partition < -1 {
-		return nil, usagef("--partition %d: a partition, or -1 to choose by key", o.partition)
+		return nil, usagef("--partition %d: expected a partition, or -1 to choose by key", o.partition)
 	}
 	largest := o.maxLine + batchOverhead
 	for _, h := range headers {
@@ -123,7 +123,7 @@ func (o *produceOptions) parseHeaders() ([]kgo.RecordHeader, error) {
 	return headers, nil
 }
 
-// outcome gathers what became of the records, from the client's callbacks.
+// outcome accumulates the results of produce callbacks.
 type outcome struct {
 	mu      sync.Mutex
 	written int64
@@ -180,8 +180,8 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	bar, finish := e.progress("produced")
 	stopReporting := e.reportStalls(ctx, client, o.topic, func() int64 { written, _, _ := result.get(); return written })
 	scanner := bufio.NewScanner(in)
-	scanner.Buffer(make([]byte, 0, min(64<<10, o.maxLine+1)), o.maxLine+1) // with the end of the line
-	var bad error                                                          // what is wrong with a line: those before it are written
+	scanner.Buffer(make([]byte, 0, min(64<<10, o.maxLine+1)), o.maxLine+1) // +1 for the newline
+	var bad error                                                          // first invalid line; earlier lines are still written
 	for line := int64(1); scanner.Scan(); line++ {
 		record := &kgo.Record{Headers: headers, Partition: o.partition}
 		if bad = o.fill(record, scanner.Text(), line); bad != nil {
@@ -194,7 +194,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 				e.printProduced(r, o.acks != "0")
 			}
 			if err != nil {
-				cancel() // what cannot be written will not be written by going on
+				cancel() // stop at the first failure
 			}
 		})
 		if ctx.Err() != nil {
@@ -227,7 +227,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 		return d.Explain(fmt.Errorf("produce to topic %s: interrupted after %d records", o.topic, written))
 	}
 	if e.output == "json" && o.verbose {
-		return nil // each record has its line
+		return nil // already printed per record
 	}
 	if e.output == "json" {
 		return e.json(map[string]any{"topic": o.topic, "records": written})
@@ -240,8 +240,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	return nil
 }
 
-// printProduced tells where a record went: one JSON object a line for scripts. Its offset is known
-// only when the broker answered.
+// printProduced prints a record's partition and, unless acks=0, its offset.
 func (e *env) printProduced(r *kgo.Record, responded bool) {
 	offset := &r.Offset
 	if !responded {
@@ -280,8 +279,7 @@ func (o *produceOptions) fill(record *kgo.Record, line string, number int64) err
 	return nil
 }
 
-// progress shows a counter on a terminal while long work goes on; elsewhere it
-// shows nothing. step counts one, finish clears the line.
+// progress displays a counter if standard error is a terminal. step increments it and finish clears it.
 func (e *env) progress(what string) (step, finish func()) {
 	file, ok := e.err.(*os.File)
 	if !ok || !isTerminal(file) {
@@ -300,14 +298,14 @@ func isTerminal(file *os.File) bool {
 }
 
 const (
-	// stuckAfter is how long nothing may come back before a command says what it waits for, and stuckAgain how long it
-	// then is silent.
+	// stuckAfter is the time without progress before a stall is reported. stuckAgain is the minimum time between
+	// reports.
 	stuckAfter = 3 * time.Second
 	stuckAgain = 30 * time.Second
 )
 
-// reportStalls tells on standard error what a producer waits for while no record is written, until the function it returns is
-// called. progress is how many have been.
+// reportStalls prints the cause of produce stalls to standard error until stop is called. progress returns the number
+// of records written.
 func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string, progress func() int64) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

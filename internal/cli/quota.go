@@ -14,9 +14,9 @@ import (
 )
 
 func quotaEntityFlags(q *admin.QuotaEntity, cmd *cobra.Command) {
-	cmd.Flags().StringVarP(&q.User, "user", "u", "", "quotas of this user; '' for all users that have none of their own")
-	cmd.Flags().StringVarP(&q.ClientID, "client-id", "c", "", "quotas of this client id; '' for all that have none of their own")
-	cmd.Flags().StringVar(&q.IP, "ip", "", "quotas of this address; '' for all that have none of their own")
+	cmd.Flags().StringVarP(&q.User, "user", "u", "", "user name; '' for the default user quota")
+	cmd.Flags().StringVarP(&q.ClientID, "client-id", "c", "", "client id; '' for the default client quota")
+	cmd.Flags().StringVar(&q.IP, "ip", "", "IP address; '' for the default IP quota")
 }
 
 func checkQuotaEntity(q *admin.QuotaEntity, cmd *cobra.Command) error {
@@ -27,7 +27,7 @@ func checkQuotaEntity(q *admin.QuotaEntity, cmd *cobra.Command) error {
 		}
 	}
 	if len(q.Types) > 1 && slices.Contains(q.Types, "ip") {
-		return usagef("%s: --ip stands alone: addresses have quotas of their own", shortPath(cmd))
+		return usagef("%s: --ip cannot be combined with --user or --client-id", shortPath(cmd))
 	}
 	return nil
 }
@@ -38,7 +38,7 @@ func newQuota(e *env) *cobra.Command {
 		Short: "Show and change the quotas of users, client ids and addresses",
 		Long: `Show and change the quotas of users, client ids and addresses.
 
-Quotas are stored, and shown to every tool that asks. This version does not hold clients to them yet.`,
+This version stores quotas but does not enforce them.`,
 		Example: `  stele quota set --user ann producer_byte_rate=1048576
   stele quota list`,
 		Args: cobra.NoArgs,
@@ -110,12 +110,12 @@ func newQuotaSet(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "set QUOTA=NUMBER...",
 		Short: "Set quotas of an entity, or remove them",
-		Long: `Set quotas of an entity, or remove them.
+		Long: `Set or remove the quotas of an entity.
 
 Users and client ids: producer_byte_rate, consumer_byte_rate (bytes per second), request_percentage,
 controller_mutation_rate. Addresses: connection_creation_rate (per second).
 
-Quotas are stored. This version does not hold clients to them yet.`,
+This version stores quotas but does not enforce them.`,
 		Example: `  stele quota set --user ann producer_byte_rate=1048576 consumer_byte_rate=2097152
   stele quota set --user ann --client-id import request_percentage=50
   stele quota set --user '' --delete producer_byte_rate
@@ -125,7 +125,7 @@ Quotas are stored. This version does not hold clients to them yet.`,
 				return err
 			}
 			if len(of.Types) == 0 {
-				return usagef("quota set: whose? give --user, --client-id, both, or --ip")
+				return usagef("quota set: no entity: give --user, --client-id, both, or --ip")
 			}
 			ops, err := quotaOps(settings, removals)
 			if err != nil {
@@ -138,7 +138,7 @@ Quotas are stored. This version does not hold clients to them yet.`,
 	}
 	quotaEntityFlags(&of, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "quota to remove, by name; may be repeated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "let the cluster check the change without making it")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
 	return cmd
 }
 
@@ -148,7 +148,7 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 		key, text, ok := strings.Cut(setting, "=")
 		value, err := strconv.ParseFloat(text, 64)
 		if !ok || key == "" || err != nil {
-			return nil, usagef("quota set: %q is no quota; write QUOTA=NUMBER", setting)
+			return nil, usagef("quota set: %q is not a quota; write QUOTA=NUMBER", setting)
 		}
 		ops = append(ops, kadm.AlterClientQuotaOp{Key: key, Value: value})
 	}
@@ -173,6 +173,6 @@ func (e *env) setQuotas(ctx context.Context, adm *kadm.Client, of admin.QuotaEnt
 		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", text)
 		return nil
 	}
-	fmt.Fprintln(e.err, "note: quotas are stored, and clients are not held to them yet")
+	fmt.Fprintln(e.err, "note: quotas are stored but not enforced in this version")
 	return e.done("changed", text)
 }

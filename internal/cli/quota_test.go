@@ -7,8 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// Quotas are set, listed by whom they are for, checked without a change, and removed; whoever sets one is told
-// that it is stored alone.
+// Quotas can be set, listed by entity, validated and removed. Setting one warns that it is not enforced.
 func TestQuotas(t *testing.T) {
 	t.Parallel()
 	ok(t, "", "quota", "set", "--user", "q-ann", "producer_byte_rate=1048576", "request_percentage=12.5")
@@ -34,17 +33,17 @@ func TestQuotas(t *testing.T) {
 			t.Errorf("%+v", view)
 		}
 	}
-	if r := run(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5"); r.status != 0 || !strings.Contains(r.err, "not held to them yet") {
+	if r := run(t, "", "quota", "set", "--user", "q-bob", "producer_byte_rate=5"); r.status != 0 || !strings.Contains(r.err, "not enforced") {
 		t.Errorf("%+v", r)
 	}
 	fails(t, 1, []string{"quota", "set", "--user", "q-ann", "speed=5"}, "quotas of user=q-ann", "Invalid configuration key speed")
 	fails(t, 2, []string{"quota", "set", "--user", "q-ann", "producer_byte_rate"}, "QUOTA=NUMBER")
 	fails(t, 2, []string{"quota", "set", "--user", "q-ann"}, "nothing to change")
-	fails(t, 2, []string{"quota", "set", "producer_byte_rate=5"}, "whose?")
-	fails(t, 2, []string{"quota", "list", "--ip", "1.2.3.4", "--user", "x"}, "--ip stands alone")
+	fails(t, 2, []string{"quota", "set", "producer_byte_rate=5"}, "no entity")
+	fails(t, 2, []string{"quota", "list", "--ip", "1.2.3.4", "--user", "x"}, "--ip cannot be combined")
 }
 
-// Log directories are shown with their volume and what they hold, replica by replica on request.
+// Log directories are listed with their volume and size, and optionally per replica.
 func TestClusterLogDirs(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-dirs")

@@ -19,11 +19,11 @@ func newPartitionReassign(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reassign",
 		Short: "Move replicas between brokers: plan, execute, pause, cancel, undo, verify",
-		Long: `Move replicas between brokers while clients go on working.
+		Long: `Move replicas between brokers without interrupting clients.
 
-A plan says what moves, how many bytes that is and how long it takes, and changes nothing. It is saved to a
-file, which the other commands take. The cluster does the copying: it goes on when a command is interrupted,
-and every command can be repeated.`,
+plan lists the moves with their size and estimated duration, and saves them to a file for the
+other commands. The reassignment runs in the cluster and continues if a command is interrupted.
+Every command can be repeated safely.`,
 		Example: `  stele partition reassign plan --drain 3 --throttle 50MB --save drain.json
   stele partition reassign execute drain.json`,
 		Args: cobra.NoArgs,
@@ -31,17 +31,17 @@ and every command can be repeated.`,
 	}
 	cmd.AddCommand(newReassignPlanCommand(e), newReassignList(e),
 		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end", (*admin.Reassigner).Execute),
-		newReassignRun(e, "undo", "Move every partition of a plan back to where it was, finished or not", (*admin.Reassigner).Undo),
-		newReassignStep(e, "pause", "Stop copying and keep what is copied; execute resumes",
+		newReassignRun(e, "undo", "Restore the original replicas of every partition in a plan", (*admin.Reassigner).Undo),
+		newReassignStep(e, "pause", "Pause replication for a plan; execute resumes it",
 			"paused; the command that started it, execute or undo, resumes it", (*admin.Reassigner).Pause),
-		newReassignStep(e, "cancel", "Give up the moves that are not finished; finished ones stay",
+		newReassignStep(e, "cancel", "Cancel the unfinished moves of a plan",
 			"cancelled; partitions that were done stay where they are", (*admin.Reassigner).Cancel),
 		newReassignStep(e, "verify", "Check that a plan is done (exit status 1 if not), and then remove its throttle",
 			planDone, (*admin.Reassigner).Verify))
 	return cmd
 }
 
-// withReassigner runs work without a time limit of its own: a move may take days.
+// withReassigner runs work without a timeout, because a reassignment can take days.
 func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *admin.Reassigner) error) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
@@ -49,7 +49,7 @@ func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *adm
 	}
 	defer client.Close()
 	r := admin.NewReassigner(client, func(line string) { fmt.Fprintln(e.err, line) })
-	// Only the first request tells of a wrong address. Later, a broker that is down may be the very reason for the move.
+	// Add connection advice only to the first request. Later, an unreachable broker may be the one being drained.
 	if err := client.Ping(cmd.Context()); err != nil {
 		return d.Explain(err)
 	}
@@ -62,11 +62,12 @@ func newReassignPlanCommand(e *env) *cobra.Command {
 	var from, save string
 	cmd := &cobra.Command{
 		Use:   "plan [TOPIC...]",
-		Short: "Show what has to move, its bytes, the effect on each broker and the time; change nothing",
-		Long: `Show what has to move, its bytes, the effect on each broker and the time. Nothing is changed.
+		Short: "Compute a reassignment and estimate its size and duration",
+		Long: `Compute a reassignment and show its size, effect on each broker and duration. Nothing is changed.
 
-Without topics the plan is for all, internal ones too. --drain, --balance and --replication-factor can be
-combined. A new replica goes to the rack with the fewest of its partition, and there to the emptiest broker.`,
+Without arguments the plan covers all topics, including internal ones. --drain, --balance and
+--replication-factor can be combined. A new replica goes to the least loaded broker in the rack
+with the fewest replicas of its partition.`,
 		Example: `  stele partition reassign plan --drain 3 --throttle 50MB --save drain.json
   stele partition reassign plan --balance
   stele partition reassign plan orders --replication-factor 3 --save orders.json
@@ -77,9 +78,9 @@ combined. A new replica goes to the rack with the fewest of its partition, and t
 			case goal.Factor < 1 && cmd.Flags().Changed("replication-factor"):
 				return usagef("--replication-factor %d: a partition needs at least one replica", goal.Factor)
 			case from != "" && (hasGoal || len(topics) > 0):
-				return usagef("--reassignment-json-file says where everything goes: give no topics and no other goal with it")
+				return usagef("--reassignment-json-file cannot be combined with topics or another goal")
 			case from == "" && !hasGoal:
-				return usagef("partition reassign plan: say what you want: --drain BROKER, --balance, --replication-factor N or --reassignment-json-file FILE")
+				return usagef("partition reassign plan: a goal is required: --drain BROKER, --balance, --replication-factor N or --reassignment-json-file FILE")
 			}
 			propose := func(l *admin.Layout) ([]admin.Move, error) { return l.PlaceTopics(topics, goal) }
 			if from != "" {
@@ -108,7 +109,7 @@ combined. A new replica goes to the rack with the fewest of its partition, and t
 	flags.BoolVar(&goal.Balance, "balance", false, "even out the number of replicas and of preferred leaders on each broker")
 	flags.IntVar(&goal.Factor, "replication-factor", 0, "give each partition this many replicas")
 	flags.StringVar(&from, "reassignment-json-file", "", "take the replicas from a `file` of kafka-reassign-partitions.sh")
-	flags.Var(&throttle, "throttle", "bytes a second that each broker may send and receive for the moves, such as 50MB")
+	flags.Var(&throttle, "throttle", "replication limit per broker in bytes per second, such as 50MB")
 	flags.StringVar(&save, "save", "", "write the plan to this new `file`, for execute")
 	return cmd
 }
@@ -135,7 +136,7 @@ func (e *env) offerPlan(l *admin.Layout, plan admin.Plan, path string) error {
 func newReassignList(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:               "list",
-		Short:             "Show all reassignments in progress, whoever started them",
+		Short:             "List all reassignments in progress",
 		Example:           "  stele partition reassign list",
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
@@ -156,10 +157,10 @@ func newReassignList(e *env) *cobra.Command {
 	}
 }
 
-// planStep does something about a saved plan, in a cluster that has the layout.
+// planStep is a Reassigner operation on a saved plan.
 type planStep func(*admin.Reassigner, context.Context, *admin.Layout, admin.Plan) (*admin.PlanStatus, error)
 
-const planDone = "done: every partition is where the plan wants it, new replicas are in sync, and none is throttled"
+const planDone = "done: all partitions match the plan, new replicas are in sync, and the throttle is removed"
 
 func newReassignStep(e *env, name, short, success string, step planStep) *cobra.Command {
 	return &cobra.Command{
@@ -174,7 +175,7 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 				return err
 			}
 			if slices.ContainsFunc(plan.Partitions, func(m admin.Move) bool { return len(m.Before) == 0 }) {
-				return usagef("%s does not say where the partitions were before: make a plan of it with `stele partition reassign plan --reassignment-json-file %[1]s --save FILE`", args[0])
+				return usagef("%s lacks the original replicas: convert it with `stele partition reassign plan --reassignment-json-file %[1]s --save FILE`", args[0])
 			}
 			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
 				l, err := r.Layout(ctx, plan.Topics())
@@ -186,7 +187,7 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 					err = errors.Join(e.showMoves(*status), err)
 				}
 				if err == nil && r.NoWait {
-					e.printLine("started; run this again without --no-wait to see it to its end and remove the throttle")
+					e.printLine("started; run this again without --no-wait to wait for completion and remove the throttle")
 				} else if err == nil {
 					e.printLine("%s", success)
 				}
@@ -196,7 +197,7 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 	}
 }
 
-// newReassignRun is a step that copies data.
+// newReassignRun is newReassignStep with the flags --throttle and --no-wait.
 func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
 	var throttle admin.Rate
 	var noWait bool
@@ -208,7 +209,7 @@ func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
 		r.NoWait = noWait
 		return step(r, ctx, l, plan)
 	})
-	cmd.Flags().Var(&throttle, "throttle", "bytes a second for each broker instead of the plan's, such as 50MB, or off")
+	cmd.Flags().Var(&throttle, "throttle", "override the plan's throttle: bytes per second, such as 50MB, or off")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return when the moves have started")
 	return cmd
 }
@@ -220,7 +221,7 @@ func readReassignPlan(path string) (admin.Plan, error) {
 	}
 	plan, err := admin.ParsePlan(text)
 	if err != nil {
-		return plan, usagef("%s is no reassignment plan: %w", path, err)
+		return plan, usagef("%s is not a reassignment plan: %w", path, err)
 	}
 	return plan, nil
 }

@@ -13,12 +13,12 @@ func newPartitionThrottle(e *env) *cobra.Command {
 	var confirm bool
 	cmd := &cobra.Command{
 		Use:   "throttle [RATE]",
-		Short: "Show or change how fast the reassignments in progress may copy",
-		Long: `Show or change how fast the reassignments in progress may copy.
+		Short: "Show or change the throttle of reassignments in progress",
+		Long: `Show or change the throttle of reassignments in progress.
 
-Without RATE it shows each broker's rates. With RATE, in bytes a second for each broker, it shows what is left
-to copy and how long that would take; --execute sets it, which also ends a pause. "off" removes the rates of
-all brokers. Replicas that are in sync are never held back, but what they copy counts towards the rate.`,
+Without RATE, show each broker's rates. With RATE (bytes per second per broker), show the remaining
+bytes and estimated time; --execute applies the rate and ends any pause. "off" removes the rates
+from all brokers. In-sync replicas are never throttled, but their traffic counts toward the rate.`,
 		Example: `  stele partition throttle
   stele partition throttle 200MB
   stele partition throttle 200MB --execute
@@ -51,13 +51,13 @@ all brokers. Replicas that are in sync are never held back, but what they copy c
 				if confirm {
 					e.printLine("the throttle is changed")
 				} else {
-					e.printLine("nothing was changed; add --execute to do it")
+					e.printLine("nothing was changed; add --execute to apply")
 				}
 				return err
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&confirm, "execute", false, "do it; without this the plan is only shown")
+	cmd.Flags().BoolVar(&confirm, "execute", false, "apply the change instead of previewing it")
 	return cmd
 }
 

@@ -1,10 +1,10 @@
-// Package cli is Stele's command line: `stele serve` and the commands that talk
-// to a running cluster, Stele's or Kafka's alike.
+// Package cli implements the stele command: flags, output, exit status, signals and the process memory limit. The work
+// is done by the packages node, admin, inspect and consumer. Client commands also work against Apache Kafka.
 //
-// Every command takes --bootstrap-server, --command-config and --output. Tables
-// are for people, --output json is for scripts. The exit status is 0 when the
-// work is done, 1 when it failed, 2 when the command was used wrongly. Errors go
-// to standard error, in one line: what failed, on what, and what to do.
+// The exit status is 0 on success, 1 on failure or an incomplete result, and 2 on a usage error. An error is one line
+// on standard error. Each call of Execute has its own state, so commands can run concurrently; no locks are nested.
+//
+// Start reading at newRoot, which lists the commands.
 package cli
 
 import (
@@ -32,15 +32,14 @@ const (
 	exitUsage  = 2
 )
 
-// usageError marks errors of the caller's words, as against failed work.
+// usageError marks an invalid command line, which exits with status 2.
 type usageError struct{ error }
 
 func (e usageError) Unwrap() error { return e.error }
 
 func usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
-// env is what every command shares: where it reads and writes, and how it
-// reaches the cluster.
+// env holds the standard streams and global flags of one invocation.
 type env struct {
 	in       io.Reader
 	out, err io.Writer
@@ -49,20 +48,19 @@ type env struct {
 	commandConfig string
 	output        string
 
-	missing []string // from the result; see incomplete
+	missing []string // why the result is incomplete
 }
 
 // Execute runs one command line and returns the exit status.
 func Execute(args []string, in io.Reader, out, errOut io.Writer) int {
-	// Who reads our output may stop reading: that is an error of a write then, which
-	// lets a consumer leave its group, and not the end of the process.
+	// Turn a closed output pipe into a write error, so that a consumer can still leave its group.
 	signal.Ignore(syscall.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	return execute(ctx, args, in, out, errOut)
 }
 
-// execute is Execute until ctx ends: that is how a command is interrupted.
+// execute runs one command line. Cancelling ctx interrupts it.
 func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
 	output := &pipeWriter{Writer: out}
 	e := &env{in: in, out: output, err: errOut}
@@ -87,8 +85,7 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	return exitFailed
 }
 
-// pipeWriter is whoever takes our output: a terminal, a file, or a program such as head
-// that stops reading when it has seen enough, which is no failure of ours.
+// pipeWriter records whether the reader closed the pipe, as head does. That is not a failure of the command.
 type pipeWriter struct {
 	io.Writer
 	closed bool
@@ -120,9 +117,9 @@ Start a node, then use any Kafka client, or the commands below:
 		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"}, "addresses to find the cluster at, host:port, comma separated")
+	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"}, "comma-separated broker addresses (host:port)")
 	flags.StringVar(&e.commandConfig, "command-config", "", "properties file with client settings (bootstrap.servers, client.id, request.timeout.ms, ...)")
-	flags.StringVarP(&e.output, "output", "o", "table", "how to print: table or json")
+	flags.StringVarP(&e.output, "output", "o", "table", "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if e.output != "table" && e.output != "json" {
 			return usagef("--output %s: use table or json", e.output)
@@ -133,7 +130,7 @@ Start a node, then use any Kafka client, or the commands below:
 	root.AddCommand(
 		newServe(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e), newGroup(e), newTxn(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e), newStorage(e),
 	)
-	// Made here, and not by cobra at the last moment, so that a shell that it does not know is a usage error.
+	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)
 	root.InitDefaultCompletionCmd()
 	if completion, _, err := root.Find([]string{"completion"}); err == nil {
@@ -148,13 +145,12 @@ Start a node, then use any Kafka client, or the commands below:
 	}
 	e.addCompletions(root)
 	markUsage(root)
-	// What only holds other commands is not run by itself.
+	// Omit the usage line of commands that only group subcommands.
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
 	return root
 }
 
-// markUsage makes cobra's own complaints (unknown flag, wrong number of
-// arguments, unknown command) usage errors, in every command.
+// markUsage recursively converts cobra's flag and argument errors into usage errors.
 func markUsage(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		return usagef("%s (see `%s --help`)", parserName.ReplaceAllString(err.Error(), ""), c.CommandPath())
@@ -175,13 +171,13 @@ func markUsage(cmd *cobra.Command) {
 	}
 }
 
-// shortPath is a command as errors name it, which all begin with "stele: ".
+// shortPath returns the command path without "stele", with which every error already begins.
 func shortPath(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.CommandPath(), "stele ") }
 
-// parserName is what strconv puts before its complaint; it says nothing to the caller.
+// parserName matches the prefix of strconv errors, which is noise to users.
 var parserName = regexp.MustCompile(`strconv\.\w+: parsing ".*": `)
 
-// wrongArguments says in the command's own words what is missing or too much.
+// wrongArguments describes missing or extra arguments in terms of the command's usage line.
 func wrongArguments(cmd *cobra.Command, args []string) string {
 	_, takes, _ := strings.Cut(cmd.Use, " ")
 	switch {

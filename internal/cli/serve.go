@@ -18,7 +18,7 @@ type serveOptions struct {
 	configFile string
 	set        []string
 	dataDir    string
-	dirGiven   bool // dataDir is the caller's, not the default
+	dirGiven   bool // --data-dir was set explicitly
 	logFormat  string
 	logLevel   string
 }
@@ -28,12 +28,11 @@ func newServe(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run a node: broker, controller, or both",
-		Long: `Run a node. Without arguments it is a broker and a controller in one process, on
-127.0.0.1:9092 for clients and 127.0.0.1:9093 for controllers, with its data in
-./stele-data, which is formatted on first start.
+		Long: `Run a node. By default it is both broker and controller, listens on 127.0.0.1:9092 (clients)
+and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it formats on first start.
 
-Settings have Kafka's names. A setting is looked for in --set, then the environment
-(STELE_ and its name in upper case with _ for .), then the file, then its default.`,
+Settings have Kafka's names. In order of precedence they come from --set, the environment
+(num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults.`,
 		Example: `  stele serve
   stele serve --data-dir /var/lib/stele --set num.partitions=6
   stele serve --config server.properties
@@ -67,14 +66,14 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	if err != nil {
 		return nil, warnings, usageError{err}
 	}
-	set := slices.ContainsFunc(o.set, func(s string) bool { return strings.HasPrefix(s, "log.dirs=") }) // beside it: meant so
+	set := slices.ContainsFunc(o.set, func(s string) bool { return strings.HasPrefix(s, "log.dirs=") }) // a deliberate override
 	if dirs, _ := c.Given("log.dirs"); o.dirGiven && !set && dirs != o.dataDir {
-		warnings = append(warnings, config.Warning{Source: "--data-dir", Name: "log.dirs", Message: "without effect: log.dirs or log.dir is given elsewhere; --set log.dirs=" + o.dataDir + " would take its place"})
+		warnings = append(warnings, config.Warning{Source: "--data-dir", Name: "log.dirs", Message: "ignored because log.dirs or log.dir is set; use --set log.dirs=" + o.dataDir + " to override it"})
 	}
 	return c, warnings, nil
 }
 
-// serve runs a node until it is told to stop, or something ends it.
+// serve runs a node until ctx is done or the node fails.
 func (e *env) serve(ctx context.Context, o serveOptions) error {
 	c, warnings, err := o.parse()
 	if err != nil {
@@ -85,7 +84,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 		return usageError{err}
 	}
 	for _, w := range warnings {
-		logger.Warn("setting", "source", w.Source, "name", w.Name, "cause", w.Message)
+		logger.Warn("configuration warning", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}
 	memoryCtx, stopMemory := context.WithCancel(ctx)
 	var memory sync.WaitGroup

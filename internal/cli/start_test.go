@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/config"
 )
 
-// A start that fails, here for a port in use, is one line and status 1, and leaves no directory behind.
-func TestFailedStartSaysWhy(t *testing.T) {
+// A failed start prints one line, exits with status 1 and leaves no directory behind.
+func TestFailedStartReportsCause(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -31,8 +31,8 @@ func TestFailedStartSaysWhy(t *testing.T) {
 	}
 }
 
-// A data directory that is given and not used, because settings name another, is warned of.
-func TestDataDirWithoutEffectIsSaid(t *testing.T) {
+// A --data-dir that log.dirs overrides produces a warning.
+func TestIgnoredDataDirWarns(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "server.properties")
 	for text, warned := range map[string]bool{"log.dirs=/elsewhere\n": true, "log.dir=/elsewhere\n": true, "num.partitions=2\n": false} {

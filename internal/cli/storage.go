@@ -15,7 +15,7 @@ import (
 func newStorage(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "storage",
-		Short: "Look at a node's directories, or format them before its first start",
+		Short: "Inspect or format a node's data directories",
 		Example: `  stele storage info --config server.properties
   stele storage format --config server.properties --metadata-version 30`,
 		Args: cobra.NoArgs,
@@ -25,21 +25,21 @@ func newStorage(e *env) *cobra.Command {
 	return cmd
 }
 
-// nodeFlags are how a node's settings are given, as to `stele serve`.
+// nodeFlags registers the flags that supply a node's settings.
 func (o *serveOptions) nodeFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVarP(&o.configFile, "config", "c", "", "properties file")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "setting name=value; may be repeated")
-	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-data", "where data is kept, unless log.dirs says otherwise")
+	flags.StringVarP(&o.dataDir, "data-dir", "d", "./stele-data", "data directory, unless log.dirs is set")
 }
 
 func newStorageInfo(e *env) *cobra.Command {
 	var o serveOptions
 	cmd := &cobra.Command{
 		Use:   "info",
-		Short: "Show whose a node's directories are: cluster, node, directory id, and the quorum's part",
-		Long: `Show whose a node's directories are. Nothing is changed, and the node may run. The exit status is 1
-when a directory is not formatted, or is not what the settings say.`,
+		Short: "Show the cluster, node and directory IDs and the quorum state of each directory",
+		Long: `Show the IDs and quorum state of a node's directories. This is read-only and safe on a running
+node. The exit status is 1 if a directory is unformatted or does not match the settings.`,
 		Example: "  stele storage info\n  stele storage info --config server.properties --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -73,11 +73,10 @@ func newStorageFormat(e *env) *cobra.Command {
 	var again, standalone bool
 	cmd := &cobra.Command{
 		Use:   "format",
-		Short: "Format a node's directories, which `stele serve` would do at its first start",
-		Long: `Format a node's directories, which ` + "`stele serve`" + ` would do at its first start: to have it done and
-looked at before, or to begin a cluster at an older level of metadata.version. Only a missing or
-empty directory is formatted. The cluster's id is cluster.id of the settings; a single voter makes
-one up when there is none.`,
+		Short: "Format a node's directories before its first start",
+		Long: `Format a node's missing or empty directories. ` + "`stele serve`" + ` does this automatically; use this
+command to prepare them in advance, to bootstrap a dynamic quorum, or to choose an older
+metadata.version. The cluster ID is cluster.id; if that is unset, a single voter generates one.`,
 		Example: `  stele storage format --data-dir /var/lib/stele
   stele storage format --config server.properties --set cluster.id=orders --standalone
   stele storage format --data-dir /var/lib/stele --metadata-version 25`,
@@ -89,7 +88,7 @@ one up when there is none.`,
 				return err
 			}
 			if !metadata.Level(level).Supported() {
-				return usagef("--metadata-version %d: this version of Stele begins clusters at %d to %d", level, metadata.LevelMin, metadata.LevelLatest)
+				return usagef("--metadata-version %d: supported levels are %d to %d", level, metadata.LevelMin, metadata.LevelLatest)
 			}
 			formatted, cluster, err := node.Format(c, node.FormatOptions{
 				MetadataVersion: metadata.Level(level), IgnoreFormatted: again, Standalone: standalone,
@@ -110,8 +109,8 @@ one up when there is none.`,
 		},
 	}
 	o.nodeFlags(cmd)
-	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest), "level of metadata.version that a new cluster begins with; of a single voter only")
-	cmd.Flags().BoolVar(&standalone, "standalone", false, "found a quorum that the other controllers of controller.quorum.bootstrap.servers are added to; on one node only")
-	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed when all is formatted already")
+	cmd.Flags().IntVar(&level, "metadata-version", int(metadata.LevelLatest), "metadata.version level of the new cluster; single voter only")
+	cmd.Flags().BoolVar(&standalone, "standalone", false, "make this node the only initial voter of a dynamic quorum; use on one node only")
+	cmd.Flags().BoolVar(&again, "ignore-formatted", false, "succeed if the directories are already formatted")
 	return cmd
 }

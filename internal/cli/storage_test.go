@@ -13,28 +13,28 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// offline runs a command that talks to nobody.
+// offline runs a command that needs no cluster.
 func offline(args ...string) result {
 	var out, errs bytes.Buffer
 	return result{Execute(args, strings.NewReader(""), &out, &errs), out.String(), errs.String()}
 }
 
-// Directories are formatted before the first start and shown, twice only where that is asked for; a node starts on them as
-// they are, under the ids that were shown; one of another cluster or node is named.
+// A node starts with the IDs that storage format assigned. Formatting twice needs --ignore-formatted, and storage info
+// reports a cluster or node mismatch.
 func TestStorage(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
-	if r := offline("storage", "info", "-d", dir); r.status != 1 || !strings.Contains(r.err, "is not formatted: `stele serve` formats") {
+	if r := offline("storage", "info", "-d", dir); r.status != 1 || !strings.Contains(r.err, "is not formatted: run `stele storage format`") {
 		t.Errorf("%+v", r)
 	}
 	if r := offline("storage", "format", "-d", dir, "--set", "cluster.id=here", "-o", "json"); r.status != 0 || !strings.Contains(r.out, `"cluster": "here"`) || !strings.Contains(r.out, dir) {
 		t.Errorf("%+v", r)
 	}
 	id := testutil.MetaProperties(t, dir).DirectoryID
-	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) || !strings.Contains(r.out, "a controller's") {
+	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) || !strings.Contains(r.out, "controller") {
 		t.Errorf("%+v", r)
 	}
-	for args, want := range map[string]string{"cluster.id=there": "is of another cluster", "node.id=4": "is of another node"} {
+	for args, want := range map[string]string{"cluster.id=there": "belongs to another cluster", "node.id=4": "belongs to another node"} {
 		if r := offline("storage", "info", "-d", dir, "--set", args); r.status != 1 || !strings.Contains(r.err, want) {
 			t.Errorf("%s: %+v", args, r)
 		}
@@ -62,13 +62,13 @@ func TestStorage(t *testing.T) {
 	if r := offline("storage", "format", "-d", fresh, "--set", "controller.quorum.voters=1@a:9093,2@b:9093", "--set", "cluster.id=c"); r.status != 0 {
 		t.Errorf("%+v", r)
 	}
-	if r := offline("storage", "info", "-d", fresh); r.status != 0 || !strings.Contains(r.out, "waits for the other voters") {
+	if r := offline("storage", "info", "-d", fresh); r.status != 0 || !strings.Contains(r.out, "waiting for the other voters") {
 		t.Errorf("%+v", r)
 	}
 }
 
-// A cluster formatted at an older level writes the records' versions of that level: brokers, partitions, changes of a
-// registration.
+// A cluster formatted at an older metadata.version writes that level's versions of broker, partition and registration
+// change records.
 func TestM011_formatted_at_each_level(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -141,7 +141,7 @@ func metadataRecords(t *testing.T, dir string) (all []versionedRecord) {
 	return all
 }
 
-// Features are listed, raised and lowered by name, all or none; what cannot be is said in the controller's words.
+// Features are listed, upgraded and downgraded atomically. A rejection shows the controller's message.
 func TestClusterFeatures(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -193,7 +193,7 @@ func TestClusterFeatures(t *testing.T) {
 	shows("eligible.leader.replicas.version", "0")
 }
 
-// Leaders are elected for all partitions or for those that are named; what needs none is no failure, and what cannot be is.
+// Elections run for all or for named partitions. An unneeded election succeeds; an impossible one fails.
 func TestPartitionElect(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-elect")

@@ -65,9 +65,9 @@ func newTopicCreate(e *env) *cobra.Command {
 		},
 	}
 	cmd.Flags().Int32VarP(&partitions, "partitions", "p", -1, "number of partitions (-1: the broker's num.partitions)")
-	cmd.Flags().Int16VarP(&factor, "replication-factor", "r", -1, "copies of each partition (-1: the broker's default.replication.factor)")
+	cmd.Flags().Int16VarP(&factor, "replication-factor", "r", -1, "replicas per partition (-1: the broker's default.replication.factor)")
 	cmd.Flags().StringArrayVarP(&settings, "config", "c", nil, "topic configuration name=value; may be repeated")
-	cmd.Flags().BoolVar(&ifAbsent, "if-not-exists", false, "succeed when the topic is there already")
+	cmd.Flags().BoolVar(&ifAbsent, "if-not-exists", false, "succeed if the topic already exists")
 	return cmd
 }
 
@@ -87,7 +87,7 @@ func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbse
 		result, ok := results[topic]
 		switch {
 		case !ok:
-			errs = append(errs, admin.WrapError("create topic "+topic, errors.New("the broker did not mention it in its answer")))
+			errs = append(errs, admin.WrapError("create topic "+topic, errors.New("the response omits the topic")))
 		case result.Err != nil && ifAbsent && admin.IsTopicExists(result.Err):
 			made = append(made, createdTopic{Topic: topic, Partitions: -1, ReplicationFactor: -1, Existed: true})
 			t.add(topic, "exists", "-", "-")
@@ -145,7 +145,7 @@ func newTopicList(e *env) *cobra.Command {
 func newTopicDescribe(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "describe TOPIC...",
-		Short: "Show partitions, leaders, epochs, offsets and what an acknowledgement means",
+		Short: "Show partitions, leaders, epochs, offsets and durability",
 		Example: `  stele topic describe orders
   stele topic describe orders --output json`,
 		Args: cobra.MinimumNArgs(1),
@@ -276,12 +276,12 @@ func newTopicDelete(e *env) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&ifThere, "if-exists", false, "succeed when the topic is not there")
+	cmd.Flags().BoolVar(&ifThere, "if-exists", false, "succeed if the topic does not exist")
 	cmd.Flags().BoolVar(&force, "force", false, "confirm the deletion of an internal topic such as __consumer_offsets")
 	return cmd
 }
 
-// done reports what was changed, by name.
+// done prints the completed action for each name.
 func (e *env) done(what string, names ...string) error {
 	if e.output == "json" {
 		if names == nil {
@@ -301,7 +301,7 @@ func parseSettings(settings []string) (map[string]*string, error) {
 	for _, setting := range settings {
 		name, value, ok := strings.Cut(setting, "=")
 		if name = strings.TrimSpace(name); !ok || name == "" {
-			return nil, usagef("%q is no setting: write name=value, such as retention.ms=3600000", setting)
+			return nil, usagef("%q is not a setting: write name=value, such as retention.ms=3600000", setting)
 		}
 		if _, twice := configs[name]; twice {
 			return nil, usagef("%s is given twice", name)

@@ -17,11 +17,10 @@ func newTopicProducers(e *env) *cobra.Command {
 	var open bool
 	cmd := &cobra.Command{
 		Use:   "producers TOPIC...",
-		Short: "Show the producers that partitions remember, and their open transactions",
-		Long: `Show the producers that partitions remember: all idempotent and transactional ones
-that were heard of within producer.id.expiration.ms. OPEN FROM is the first offset
-of a transaction that is open there: read_committed consumers see nothing from
-the earliest of those on.`,
+		Short: "Show each partition's active producers and open transactions",
+		Long: `Show the idempotent and transactional producers that wrote within producer.id.expiration.ms.
+OPEN FROM is the first offset of an open transaction; read_committed consumers cannot read
+past the lowest one in a partition.`,
 		Example: `  stele topic producers orders
   stele topic producers orders --partition 0 --open
   stele topic producers orders --output json`,

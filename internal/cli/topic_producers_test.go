@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// The producers of a topic are shown by partition: what is not known of one as a dash, or -1 for scripts; with --open only
-// those whose transaction is.
+// Producers are listed by partition, with unknown values as "-" or -1. --open keeps only those with an open
+// transaction.
 func TestTopicProducers(t *testing.T) {
 	t.Parallel()
 	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.partition.verification.enable=false")

@@ -19,11 +19,11 @@ import (
 func newTxn(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "txn",
-		Short: "List and describe transactions, and find and abort those that hold consumers up",
-		Long: `List and describe transactions, and find and abort those that hold consumers up.
+		Short: "List and describe transactions; find and abort hanging ones",
+		Long: `List and describe transactions; find and abort hanging ones.
 
-Consumers that read committed records see nothing from the first offset of the
-earliest open transaction of a partition on (its last stable offset).`,
+read_committed consumers cannot read past the last stable offset, which is the first
+offset of a partition's oldest open transaction.`,
 		Example: `  stele txn list --state Ongoing
   stele txn find-hanging --all`,
 		Args: cobra.NoArgs,
@@ -84,7 +84,7 @@ func newTxnList(e *env) *cobra.Command {
 	}
 	cmd.Flags().StringSliceVar(&states, "state", nil, "only ids in these states: "+strings.Join(txnStates, ", "))
 	cmd.Flags().Int64SliceVar(&producers, "producer-id", nil, "only ids of these producers")
-	cmd.Flags().DurationVar(&longer, "longer-than", 0, "only transactions that are open for longer, such as 1m")
+	cmd.Flags().DurationVar(&longer, "longer-than", 0, "only transactions open for longer than this, such as 1m")
 	cmd.Flags().StringVar(&pattern, "pattern", "", "only ids that match this regular expression as a whole")
 	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(txnStates, cobra.ShellCompDirectiveNoFileComp))
 	return cmd
@@ -96,9 +96,8 @@ func newTxnDescribe(e *env) *cobra.Command {
 		Short: "Show a transaction: its producer, client and host, age and partitions",
 		Long: `Show a transaction: its producer, client and host, age and partitions.
 
-The client is that which last spoke to the coordinator, "-" after the coordinator
-has moved to another node and until it is heard of there, and with coordinators that
-are not Stele's.`,
+The client is the last one that contacted the coordinator. It is "-" on Apache Kafka,
+and after a coordinator change until the client's next request.`,
 		Example: "  stele txn describe billing-1\n  stele txn describe billing-1 --output json",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, ids []string) error {
@@ -132,13 +131,13 @@ func newTxnFindHanging(e *env) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "find-hanging",
-		Short: "Find open transactions that nobody will end, or with --all any that hold consumers up",
-		Long: `Find open transactions that nobody will end, or with --all any that hold consumers up.
+		Short: "Find hanging transactions, or all open ones with --all",
+		Long: `Find hanging transactions, or all open ones with --all.
 
-A transaction hangs when it has been open in a partition for longer than any may be
-(--older-than) and its coordinator does not know of it there: such are left behind by
-old clients and brokers, and hold the last stable offset back for ever. Each is shown
-with the producer behind it and, if its coordinator knows, the client and its host.`,
+A transaction hangs if it has been open in a partition for longer than --older-than and
+its coordinator does not track that partition. Old clients and brokers can leave such
+transactions behind, which block the last stable offset indefinitely. Each is listed
+with its producer and, if known, its client and host.`,
 		Example: `  stele txn find-hanging
   stele txn find-hanging --all --topic orders --output json`,
 		Args: cobra.NoArgs,
@@ -160,8 +159,8 @@ with the producer behind it and, if its coordinator knows, the client and its ho
 		},
 	}
 	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "only in this topic; may be repeated")
-	cmd.Flags().DurationVar(&atLeast, "older-than", admin.DefaultMaxTransactionTimeout, "how long no transaction may be open: the brokers' transaction.max.timeout.ms")
-	cmd.Flags().BoolVar(&all, "all", false, "also those that are open and will end")
+	cmd.Flags().DurationVar(&atLeast, "older-than", admin.DefaultMaxTransactionTimeout, "minimum age of a hanging transaction; use the brokers' transaction.max.timeout.ms")
+	cmd.Flags().BoolVar(&all, "all", false, "include open transactions that are not hanging")
 	return cmd
 }
 
@@ -171,13 +170,11 @@ func newTxnAbort(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "abort TOPIC PARTITION",
 		Short: "Abort a transaction that hangs in a partition",
-		Long: `Abort a transaction that hangs in a partition, so that consumers go on.
+		Long: `Abort a hanging transaction by writing an abort marker to one partition.
 
-The partition's leader is told, not the coordinator: a transaction that the
-coordinator still has open there is refused, unless --force is given. Its producer
-would only learn of the abort by an error, and partitions that are committed later
-would not fit to it. One that is younger than 15 minutes is refused too, even if no
-coordinator lists it: a coordinator that is just moving lists nothing.`,
+This bypasses the coordinator, so aborting a live transaction breaks its atomicity.
+--force is therefore required if the coordinator still tracks the transaction, or if
+it is less than 15 minutes old: a coordinator that is moving lists no transactions.`,
 		Example: "  stele txn find-hanging\n  stele txn abort orders 3 --producer-id 4001",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -186,7 +183,7 @@ coordinator lists it: a coordinator that is just moving lists nothing.`,
 				return err
 			}
 			if producer < 0 {
-				return usagef("txn abort: say which transaction: --producer-id N; `stele txn find-hanging --all` shows them")
+				return usagef("txn abort: --producer-id N is required; `stele txn find-hanging --all` lists the producers")
 			}
 			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
 				if err := a.Abort(ctx, kafka.TopicPartition{Topic: args[0], Partition: partition}, producer, force); err != nil {
@@ -197,14 +194,14 @@ coordinator lists it: a coordinator that is just moving lists nothing.`,
 		},
 	}
 	cmd.Flags().Int64Var(&producer, "producer-id", -1, "the producer whose transaction hangs")
-	cmd.Flags().BoolVar(&force, "force", false, "abort it although its coordinator has it open, or it is young")
+	cmd.Flags().BoolVar(&force, "force", false, "abort even if the coordinator tracks the transaction or it is recent")
 	return cmd
 }
 
 func parsePartition(text string) (int32, error) {
 	var partition int32
 	if n, err := fmt.Sscanf(text, "%d", &partition); err != nil || n != 1 || partition < 0 || fmt.Sprint(partition) != text {
-		return 0, usagef("%s: a partition is a number from 0 on", text)
+		return 0, usagef("%s: a partition must be a non-negative number", text)
 	}
 	return partition, nil
 }

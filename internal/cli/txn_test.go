@@ -18,9 +18,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// A transaction that is open is listed, described and found with its client and host; one that no coordinator knows of is
-// found as hanging, and aborted, after which consumers go on. One that its coordinator has open, or that is young, is not
-// aborted without force.
+// An open transaction is listed and described with its client and host. One that no coordinator tracks is reported as
+// hanging, and aborting it unblocks consumers. Aborting a tracked or recent one needs --force.
 func TestTxn(t *testing.T) {
 	t.Parallel()
 	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "transaction.partition.verification.enable=false")

@@ -12,9 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// What holds other commands shows no usage line of its own, and the help of consume says
-// where --stop-at-end begins.
-func TestHelpSaysWhatIsSo(t *testing.T) {
+// Command groups have no usage line, and the help of consume documents where --stop-at-end starts.
+func TestHelpIsAccurate(t *testing.T) {
 	t.Parallel()
 	for _, group := range []string{"topic", "group", "config", "quota", "cluster", "log"} {
 		if r := runAt("127.0.0.1:1", "", group); r.status != 0 || strings.Contains(r.out, "stele "+group+" [flags]") || !strings.Contains(r.out, "stele "+group+" [command]") {
@@ -26,7 +25,7 @@ func TestHelpSaysWhatIsSo(t *testing.T) {
 	}
 }
 
-// An address that is no listener for clients is named as such, not as a lack of SASL.
+// An address that is not a client listener is reported as such, not as a SASL problem.
 func TestNoListenerForClients(t *testing.T) {
 	t.Parallel()
 	sharedNode(t)
@@ -51,11 +50,11 @@ func TestNoListenerForClients(t *testing.T) {
 	r := runAt(mute.Addr().String(), "", "topic", "list")
 	mute.Close()
 	<-done
-	check(t, r, 1, []string{"topic", "list"}, "closed the connection at the first request", "a controller's")
+	check(t, r, 1, []string{"topic", "list"}, "closed the connection at the first request", "may not be a client listener")
 }
 
-// Lines larger than a batch is by default go through when they are allowed here and by
-// the topic; the topic's own limit is named when it is lower.
+// Lines above the default batch size are accepted if the flag and the topic allow them. Otherwise the error names the
+// limit.
 func TestLargeLines(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-large")
@@ -82,13 +81,13 @@ func TestWrittenBeforeABadLine(t *testing.T) {
 	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-o", "json"); out != `{"topic":"t-bad","partition":0,"offset":3}`+"\n" {
 		t.Errorf("%q", out)
 	}
-	// Without an answer nobody knows the offset.
+	// With acks=0 the offset is unknown.
 	if out := ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0") + ok(t, "v\n", "produce", "t-bad", "-v", "-a", "0", "-o", "json"); out != "t-bad-0 offset -\n"+`{"topic":"t-bad","partition":0,"offset":null}`+"\n" {
 		t.Errorf("%q", out)
 	}
 }
 
-// An offset beyond the end is waited for, and said.
+// --from beyond the log end prints a note and waits.
 func TestFromBeyondTheEnd(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-beyond")
@@ -101,8 +100,7 @@ func TestFromBeyondTheEnd(t *testing.T) {
 	}
 }
 
-// Names that do not exist are said to be so: of brokers, of settings to remove, of groups
-// whose offsets move.
+// Unknown brokers, settings and groups are reported by name.
 func TestNamesThatDoNotExist(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-names")
@@ -120,7 +118,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 	if r := run(t, "", reset...); r.status != 0 || !strings.Contains(r.err, "there is no group t-names yet") {
 		t.Errorf("%+v", r)
 	}
-	// What is clamped to the end has the end's epoch.
+	// An offset clamped to the log end gets that offset's epoch.
 	if r := run(t, "", append(reset, "--execute")...); r.status != 0 || !strings.Contains(r.err, "it was made") || !strings.Contains(r.out, "-     2   0") {
 		t.Errorf("%+v", r)
 	}
@@ -132,8 +130,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 	}
 }
 
-// The files of a running node are verified as they change, and dumped: of a data directory those beside the
-// partitions. Neither changes anything.
+// Verify and dump work on a running node's directory and do not modify it.
 func TestLogOfARunningNode(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-running")
@@ -152,7 +149,7 @@ func TestLogOfARunningNode(t *testing.T) {
 	}
 }
 
-// In JSON a list without members is [], and a table shows errors only where there are some.
+// Empty lists are [] in JSON, and the table has an error column only if there are errors.
 func TestTopicDescribeIsPlain(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-plain")
@@ -165,10 +162,10 @@ func TestTopicDescribeIsPlain(t *testing.T) {
 	}
 }
 
-// A broker that runs is not forgotten by mistake, nor is the only voter; one that is not registered is named as such.
+// Unregistering a running or unknown broker fails, as does removing the only voter.
 func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	t.Parallel()
-	fails(t, 1, []string{"cluster", "unregister", "1"}, "it runs", "stele cluster describe")
+	fails(t, 1, []string{"cluster", "unregister", "1"}, "it is running", "stele cluster describe")
 	fails(t, 1, []string{"cluster", "unregister", "77"}, "BROKER_ID_NOT_REGISTERED", "stele cluster describe")
 	fails(t, 1, []string{"cluster", "voters", "remove", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
 	if view := asJSON[admin.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
@@ -176,7 +173,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	}
 }
 
-// A partition that a member holds and has committed nothing for is shown, without an offset and without a lag.
+// An assigned partition without a commit is listed with no offset and no lag.
 func TestAssignedWithoutCommit(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-uncommitted", "g-uncommitted")

@@ -16,7 +16,7 @@ import (
 func newClusterVoters(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "voters",
-		Short: "The controllers that vote: list, add, remove",
+		Short: "List, add and remove quorum voters",
 		Example: `  stele cluster voters list
   stele cluster voters remove 3
   stele cluster voters add 10.0.0.3:9093`,
@@ -52,10 +52,9 @@ func newVotersList(e *env) *cobra.Command {
 func newVotersAdd(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "add HOST:PORT",
-		Short: "Make the controller that listens there a voter",
-		Long: `Make the controller that listens at HOST:PORT a voter. It is asked who it is, its node id
-and its directory's, and must run. A node whose old directory is still a voter is removed
-first: a directory that was emptied must not vote in its place.`,
+		Short: "Add a running controller as a voter",
+		Long: `Add the running controller at HOST:PORT as a voter. Its node and directory IDs are read
+from it. If the node is still a voter under an old directory ID, remove that voter first.`,
 		Example: `  stele cluster voters remove 3
   stele cluster voters add 10.0.0.3:9093`,
 		Args: cobra.ExactArgs(1),
@@ -82,10 +81,9 @@ func newVotersRemove(e *env) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove NODE",
-		Short: "Take a voter's vote away, alive or not",
-		Long: `Take the vote of a controller away, alive or not: one that will not come back, or whose
-directory is gone. It is refused when the voters that answer would be no majority
-afterwards: remove the dead first.`,
+		Short: "Remove a voter from the quorum",
+		Long: `Remove a running or stopped voter from the quorum. The removal is rejected if the remaining
+live voters would not be a majority; remove the stopped voters first.`,
 		Example: `  stele cluster voters remove 3
   stele cluster voters remove 3 --directory ICEiIyQlJicoKSorLC0uLw`,
 		Args: cobra.ExactArgs(1),
@@ -99,12 +97,12 @@ afterwards: remove the dead first.`,
 				if err != nil {
 					return err
 				}
-				e.printLine("node %d, directory %s, is no voter any more", v.Node, v.Directory)
+				e.printLine("node %d, directory %s, is no longer a voter", v.Node, v.Directory)
 				return nil
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "even if the voters that answer would be no majority afterwards")
+	cmd.Flags().BoolVar(&force, "force", false, "remove even if the remaining live voters would not be a majority")
 	cmd.Flags().StringVar(&directory, "directory", "", "only if its directory has this id")
 	return cmd
 }
@@ -112,11 +110,10 @@ afterwards: remove the dead first.`,
 func newClusterUnregister(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "unregister BROKER",
-		Short: "Forget a broker that will not come back",
-		Long: `Forget a broker that will not come back: it leaves every in-sync set, and its features count
-no more. Its replicas stay assigned to it; reassign them (stele partition reassign).
-One that runs is refused: stop it first, and wait until it is fenced. A broker that is started
-again registers again.`,
+		Short: "Unregister a decommissioned broker",
+		Long: `Unregister a decommissioned broker. It leaves every ISR and no longer limits feature upgrades.
+Its replicas stay assigned to it; move them with stele partition reassign. The broker must be
+stopped and fenced. It registers again if it is restarted.`,
 		Example: "  stele cluster unregister 4",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -128,7 +125,7 @@ again registers again.`,
 				if err := admin.UnregisterBroker(ctx, client, int32(id)); err != nil {
 					return err
 				}
-				e.printLine("broker %d is forgotten", id)
+				e.printLine("broker %d is unregistered", id)
 				return nil
 			})
 		},

@@ -11,12 +11,13 @@ import (
 	"unicode/utf8"
 )
 
-// OneLine keeps what clients have named from breaking lines or steering the terminal.
+// OneLine replaces control characters with spaces, so that client-supplied names cannot inject lines or terminal
+// escapes.
 func OneLine(text string) string {
 	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
 }
 
-// IDs prints a list of ids the way Kafka's tools do: 1,2,3.
+// IDs formats IDs as Kafka's tools do: 1,2,3.
 func IDs(ids []int32) string {
 	texts := make([]string, len(ids))
 	for i, id := range ids {
@@ -25,7 +26,7 @@ func IDs(ids []int32) string {
 	return strings.Join(texts, ",")
 }
 
-// Number shows the absent as "-", never as a plausible number.
+// Number formats value, or returns "-" if it is negative.
 func Number(value int64) string {
 	if value < 0 {
 		return "-"
@@ -33,6 +34,7 @@ func Number(value int64) string {
 	return fmt.Sprint(value)
 }
 
+// Text returns text, or "-" if it is empty.
 func Text(text string) string {
 	if text == "" {
 		return "-"
@@ -40,7 +42,7 @@ func Text(text string) string {
 	return text
 }
 
-// Bytes is a number of bytes for people to read; "-" when it is not known.
+// Bytes formats a size with decimal units, or returns "-" if it is negative.
 func Bytes(n int64) string {
 	if n < 0 {
 		return "-"
@@ -55,6 +57,7 @@ func Bytes(n int64) string {
 	return fmt.Sprintf("%.1f %cB", value, " kMGTP"[unit])
 }
 
+// Plural returns n and the noun what, with an "s" appended unless n is 1.
 func Plural(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
@@ -62,7 +65,7 @@ func Plural(n int, what string) string {
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// Duration is a duration in the largest unit that fits, with one more.
+// Duration formats d with its two most significant units.
 func Duration(d time.Duration) string {
 	switch {
 	case d < time.Second:
@@ -77,6 +80,7 @@ func Duration(d time.Duration) string {
 	return fmt.Sprintf("%dd%dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
 }
 
+// Time formats t as RFC 3339 in UTC, or returns "-" if it is nil.
 func Time(t *time.Time) string {
 	if t == nil {
 		return "-"
@@ -84,7 +88,7 @@ func Time(t *time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// Millis is a time for people.
+// Millis formats milliseconds as a duration in whole seconds, or returns "-" if ms is negative.
 func Millis(ms int64) string {
 	if ms < 0 {
 		return "-"
@@ -92,12 +96,14 @@ func Millis(ms int64) string {
 	return (time.Duration(ms) * time.Millisecond).Truncate(time.Second).String()
 }
 
+// JSONHeader is the JSON form of a record header; see JSONText.
 type JSONHeader struct {
 	Key         string  `json:"key"`
 	Value       *string `json:"value"`
 	ValueBase64 string  `json:"valueBase64,omitempty"`
 }
 
+// JSONText returns data as text if it is valid UTF-8, and otherwise as base64. For nil data both results are empty.
 func JSONText(data []byte) (*string, string) {
 	if data == nil {
 		return nil, ""

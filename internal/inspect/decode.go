@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// decoder turns a record of an internal topic into a name and something that prints
-// as JSON. What it cannot read it says, and never fails.
+// decoder returns the type name and a JSON-encodable value for a record of an internal topic. For an unreadable record
+// the value is an undecoded.
 type decoder func(b record.Batch, r *record.Record) (name string, value any)
 
 // undecoded is a record that its decoder could not read.
@@ -23,8 +23,7 @@ type undecoded struct {
 	Value []byte `json:"value"`
 }
 
-// decoderFor chooses by the name of the partition's directory; nil for topics whose
-// records mean nothing to us.
+// decoderFor selects a decoder by the partition directory's name. It returns nil for user topics.
 func decoderFor(path string) decoder {
 	absolute, err := filepath.Abs(path)
 	if err != nil {
@@ -43,7 +42,7 @@ func decoderFor(path string) decoder {
 
 func decodeGroup(_ record.Batch, r *record.Record) (string, any) {
 	if len(r.Key) >= 2 {
-		// Kafka has a schema for each of the others, and its names for the fields are those that people know.
+		// Decode the newer record types by schema, to print Kafka's field names.
 		if typ := int16(binary.BigEndian.Uint16(r.Key)); typ > 2 {
 			return decodeKeptGroup(typ, r)
 		}
@@ -62,7 +61,7 @@ func decodeGroup(_ record.Batch, r *record.Record) (string, any) {
 	return "GroupMetadata", rec
 }
 
-// shownCommit is a commit with its topic's id as everybody writes it.
+// shownCommit returns an offset commit with its topic ID in Kafka's text form.
 func shownCommit(c *group.OffsetCommitRecord) object {
 	out := object{{"Group", c.Group}, {"Topic", c.Topic}, {"Partition", c.Partition}}
 	if c.Value == nil {

@@ -44,9 +44,8 @@ func Dump(out io.Writer, paths []string, o DumpOptions) error {
 	return errors.Join(d.bad...)
 }
 
-// dumper shows files. It reads indexes and snapshots by itself, entry by entry, rather
-// than through internal/log: that refuses a damaged file, and whoever dumps one wants
-// to see the damage.
+// dumper prints files. It parses indexes and snapshots itself, because package log rejects the corrupt files that a
+// dump must be able to show.
 type dumper struct {
 	DumpOptions
 	out io.Writer
@@ -54,8 +53,7 @@ type dumper struct {
 	bad []error
 }
 
-// line shows one entry: as text for people, as a JSON object with the file's name for
-// scripts.
+// line writes one entry, as text or as a JSON object that includes the file name.
 func (d *dumper) line(path, kind, text string, fields map[string]any) error {
 	if !d.JSON {
 		_, err := fmt.Fprintln(d.out, "  "+text)
@@ -65,7 +63,7 @@ func (d *dumper) line(path, kind, text string, fields map[string]any) error {
 	return json.NewEncoder(d.out).Encode(fields)
 }
 
-// broken notes damage, and shows it where it was met.
+// broken records corruption and reports it inline.
 func (d *dumper) broken(path, format string, args ...any) error {
 	text := fmt.Sprintf(format, args...)
 	d.bad = append(d.bad, fmt.Errorf("%s: %s", path, text))
@@ -75,7 +73,7 @@ func (d *dumper) broken(path, format string, args ...any) error {
 func (d *dumper) file(path string) error {
 	kind := dumpKind(path)
 	if kind < 0 {
-		return badArgument("log dump: %s is no file that dump knows (%s)", path, strings.Join(dumpable, ", "))
+		return badArgument("log dump: %s is not a supported file type (%s)", path, strings.Join(dumpable, ", "))
 	}
 	if !d.JSON {
 		fmt.Fprintln(d.out, display.OneLine(path))
@@ -126,15 +124,14 @@ func (d *dumper) file(path string) error {
 	return d.line(path, "partitionMetadata", strings.ReplaceAll(text, "\n", "  "), map[string]any{"text": text})
 }
 
-// base is the offset in a file's name.
+// base returns the base offset in a file name.
 func (d *dumper) base(path string) int64 {
 	digits, _, _ := strings.Cut(filepath.Base(path), ".")
 	base, _ := strconv.ParseInt(digits, 10, 64)
 	return base
 }
 
-// entries walks a file of entries of one size. A tail of zeros is room that Kafka
-// reserves for entries to come.
+// entries iterates over fixed-size entries. It skips trailing zeros, which Kafka preallocates.
 func (d *dumper) entries(path string, data []byte, size int, show func(int, []byte) error) error {
 	for i := 0; len(data) >= size; i++ {
 		if allZero(data) && i > 0 {
@@ -164,10 +161,10 @@ func (d *dumper) producers(path string, data []byte) error {
 	const header, size = 10, 46
 	be := binary.BigEndian
 	if len(data) < header {
-		return d.broken(path, "a producer snapshot of %d bytes", len(data))
+		return d.broken(path, "producer snapshot is truncated: %d bytes", len(data))
 	}
 	if got, want := crc32.Checksum(data[6:], crc32.MakeTable(crc32.Castagnoli)), be.Uint32(data[2:]); got != want {
-		if err := d.broken(path, "CRC is %08x, the header says %08x", got, want); err != nil {
+		if err := d.broken(path, "CRC is %08x, expected %08x", got, want); err != nil {
 			return err
 		}
 	}
@@ -193,7 +190,7 @@ func (d *dumper) epochs(path string, data []byte) error {
 	return nil
 }
 
-// offsets shows a checkpoint of the data directory: an offset for each partition.
+// offsets prints an offset checkpoint file.
 func (d *dumper) offsets(path string, data []byte) error {
 	positions, err := log.ParseCheckpoint(data)
 	if err != nil {
@@ -247,7 +244,7 @@ func (d *dumper) raftState(path string, data []byte) error {
 	return d.line(path, "raftState", string(text), map[string]any{"state": st})
 }
 
-// segment shows the batches of a .log, or of a snapshot of the metadata log.
+// segment prints the batches of a log segment or metadata snapshot.
 func (d *dumper) segment(path string) error {
 	decode := decoderFor(path)
 	err := log.ScanSegment(d.fs, path, func(position int64, b record.Batch) error {
@@ -337,7 +334,7 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 	return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d key %s value %s%s", offset, timestamp, quoted(r.Key), quoted(r.Value), shown), fields)
 }
 
-// quoted shows bytes on one line: null, text in quotes, or base64.
+// quoted formats bytes as null, a quoted string, or base64.
 func quoted(data []byte) string {
 	text, encoded := display.JSONText(data)
 	switch {
@@ -352,7 +349,7 @@ func quoted(data []byte) string {
 // maxDumpedBatch bounds the decompressed bytes of a batch whose records are printed.
 const maxDumpedBatch = 128 << 20
 
-// dumpable are the kinds of file that dump reads, by the ends of their names, in the order in which it shows them.
+// dumpable lists the supported file name suffixes, in output order.
 var dumpable = []string{
 	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState, "raft-state", ".checkpoint",
 	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
@@ -363,8 +360,7 @@ func dumpKind(path string) int {
 	return slices.IndexFunc(dumpable, func(kind string) bool { return strings.HasSuffix(base, kind) })
 }
 
-// path dumps a file, or every file of a directory that dump knows. Of a data directory those are the files beside the
-// partitions, which are named.
+// path dumps a file or the supported files of a directory. Partition subdirectories are only listed.
 func (d *dumper) path(path string) error {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -390,7 +386,7 @@ func (d *dumper) path(path string) error {
 		return badArgument("log dump: %s is a data directory: name a partition in it, such as %s", path, filepath.Join(path, partitions[len(partitions)-1]))
 	}
 	if len(names) == 0 {
-		return badArgument("log dump: %s holds no file that dump knows: name a data directory, or one of a partition such as stele-data/orders-0", path)
+		return badArgument("log dump: %s holds no supported file: name a data directory, or a partition such as stele-data/orders-0", path)
 	}
 	slices.SortStableFunc(names, func(a, b string) int { return dumpKind(a) - dumpKind(b) })
 	for _, name := range names {

@@ -20,20 +20,21 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// lockDataDir keeps nodes away from the data directory that dir is or lies in. live says that one has it open: its
-// files change while they are read. Where there is no lock file no node is, and nothing is made.
+// lockDataDir locks a data directory so that no node starts on it. live reports that a node already holds the lock. A
+// missing lock file is not created.
 func lockDataDir(dir string) (live bool, unlock func()) {
 	name := filepath.Join(dir, log.LockName)
 	if _, err := os.Stat(name); err != nil {
 		return false, func() {}
 	}
 	lock, err := vfs.OS().Lock(name)
-	if err != nil { // only to be read: then nobody writes here as we would
+	if err != nil { // held by a node, or the directory is read-only
 		return errors.Is(err, vfs.ErrLocked), func() {}
 	}
 	return false, func() { lock.Close() }
 }
 
+// Problem is a violated invariant. Offset is nil if the problem concerns a whole file.
 type Problem struct {
 	Dir    string `json:"dir"`
 	File   string `json:"file"`
@@ -41,11 +42,12 @@ type Problem struct {
 	Text   string `json:"text"`
 }
 
+// Report is the result of Verify. Live is set if a running node had one of the directories open.
 type Report struct {
 	Partitions int       `json:"partitions"`
 	Live       bool      `json:"live"`
 	Problems   []Problem `json:"problems"`
-	// Notes are what is unusual and breaks nothing.
+	// Notes are unusual findings that violate no invariant.
 	Notes []string `json:"notes"`
 }
 
@@ -56,8 +58,8 @@ type verification struct {
 	fs       vfs.FS
 	view     Report
 
-	image *metadata.Image // of the metadata log, wherever among the directories it lies
-	// logs are what was found in data directories, to be compared with the image.
+	image *metadata.Image // nil until a metadata log is found
+	// logs holds the partition reports by data directory, for comparison with image.
 	logs map[string]map[kafka.TopicPartition]log.Report
 }
 
@@ -142,11 +144,11 @@ func (v *verification) note(format string, args ...any) {
 	v.progress("note: " + text)
 }
 
-// settleTime is how long a write that looks like a problem in a live directory may take.
+// settleTime is the delay before a problem in a live directory is rechecked.
 const settleTime = 300 * time.Millisecond
 
-// partition checks one partition. Of a live one, a problem is what two looks at it find alike: positions move on under
-// the first one.
+// partition checks one partition. In a live directory it reports only problems that persist across checks, since a
+// write in progress can look like corruption.
 func (v *verification) partition(dir string, live bool) (log.Report, *metadata.Image, error) {
 	report, image, err := v.look(dir)
 	for try := 0; live && try < 3 && (len(report.Problems) > 0 || errors.Is(err, fs.ErrNotExist)); try++ {
@@ -175,12 +177,12 @@ func (v *verification) look(dir string) (log.Report, *metadata.Image, error) {
 	return report, image, err
 }
 
-// partitionOf is the partition that a directory in use is of; ok is false for those that wait for deletion and strays.
+// partitionOf parses a partition directory's name. ok is false for deleted and stray partitions.
 func partitionOf(dir string) (tp kafka.TopicPartition, ok bool) {
 	return log.ParsePartitionDir(filepath.Base(dir))
 }
 
-// own checks the files that a data directory has of its own, and says whether there are any.
+// own checks meta.properties and bootstrap.checkpoint, and reports whether either exists.
 func (v *verification) own(dir string) (any bool, err error) {
 	read := func(name string, check func([]byte) error) error {
 		data, err := vfs.ReadFile(v.fs, filepath.Join(dir, name))
@@ -199,7 +201,7 @@ func (v *verification) own(dir string) (any bool, err error) {
 	err = read("meta.properties", func(data []byte) error {
 		m, err := metadata.ParseMetaProperties(data)
 		if err == nil && (m.ClusterID == "" || m.NodeID == nil) {
-			err = errors.New("it names no cluster or no node")
+			err = errors.New("cluster.id or node.id is missing")
 		}
 		return err
 	})
@@ -209,9 +211,8 @@ func (v *verification) own(dir string) (any bool, err error) {
 	return any, err
 }
 
-// checkpoints compares the checkpoints of a data directory with its logs. After a stop that was not clean they may be
-// behind what is there, and ahead of it where synced data was lost only if it was never synced: only what a clean stop
-// wrote has to fit.
+// checkpoints parses a data directory's checkpoints. It compares them with the log end offsets only after a clean
+// shutdown, because a crash can lose unsynced records.
 func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPartition]log.Report) error {
 	_, err := v.fs.Stat(filepath.Join(dir, log.CleanShutdownName))
 	clean := err == nil && !live
@@ -230,14 +231,14 @@ func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPa
 		}
 		for tp, offset := range positions {
 			if report, ok := logs[tp]; ok && clean && report.End >= 0 && offset > report.End {
-				v.found(dir, []log.Problem{{File: name, Offset: offset, Text: fmt.Sprintf("it names that offset for %s, whose log ends at %d", tp, report.End)}})
+				v.found(dir, []log.Problem{{File: name, Offset: offset, Text: fmt.Sprintf("checkpoint is out of range for %s, whose log ends at %d", tp, report.End)}})
 			}
 		}
 	}
 	return nil
 }
 
-// known compares the partitions of a data directory with the metadata, where that was among the directories.
+// known notes the partitions that do not match the metadata log, if one was found.
 func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Report) {
 	if v.image == nil {
 		return
@@ -248,23 +249,22 @@ func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Repor
 		}
 		id, err := log.ReadPartitionMetadata(v.fs, filepath.Join(dir, tp.String()))
 		if err != nil {
-			continue // reported with the partition, where it has records
+			continue // already reported if the partition has records
 		}
 		topic, ok := v.image.Topic(tp.Topic)
 		switch {
 		case !ok:
-			v.note("%s: the metadata has no topic %s; a start would put this partition aside as a stray", filepath.Join(dir, tp.String()), tp.Topic)
+			v.note("%s: the metadata has no topic %s; the next start would rename this partition as a stray", filepath.Join(dir, tp.String()), tp.Topic)
 		case topic.ID != kafka.UUID(id):
-			v.note("%s: it is of topic id %s, the metadata has %s under that name; a start would put it aside as a stray", filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
+			v.note("%s: its topic id is %s, but the metadata has %s; the next start would rename it as a stray", filepath.Join(dir, tp.String()), kafka.UUID(id), topic.ID)
 		}
 	}
 }
 
-// partitionDir is how the directory of a partition is named: also while it waits for
-// deletion, or stands apart from what the cluster knows.
+// partitionDir matches partition directory names, including deleted, future and stray replicas.
 var partitionDir = regexp.MustCompile(`^.+-[0-9]+(\.[0-9a-f]+-(delete|future|stray))?$`)
 
-// partitionDirs are the partitions in dir, or dir itself when it is one.
+// partitionDirs returns the partition directories in dir, or dir itself if it is one.
 func partitionDirs(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

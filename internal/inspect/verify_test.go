@@ -13,10 +13,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// What a first look at a directory in use finds is looked for again before it is called a problem: a batch that was being written,
-// an index that was behind, a file that was being rotated are none once the write is through; damage stays, and is told. A stopped
-// directory is looked at once: there what is found is so.
-func TestVerifyLooksTwice(t *testing.T) {
+// In a live directory, a partial batch, a lagging index or a rotated file is not reported once the write completes, but
+// corruption is. A stopped directory is checked only once.
+func TestVerifyRechecksLiveDirectories(t *testing.T) {
 	t.Parallel()
 	batch := func(offset int64) record.Batch {
 		b := record.NewBuilder(record.BuilderOptions{BaseOffset: offset})
@@ -33,7 +32,7 @@ func TestVerifyLooksTwice(t *testing.T) {
 	broken := append([]byte(nil), whole...)
 	broken[100] ^= 1
 	for what, c := range map[string]struct {
-		first, second []byte // of the log; nil: not there
+		first, second []byte // log content; nil if the file is missing
 		live, sound   bool
 	}{
 		"a batch half written":                   {whole[:len(whole)-50], whole, true, true},
@@ -71,7 +70,7 @@ func TestVerifyLooksTwice(t *testing.T) {
 						change()
 					}
 				case c.second == nil && o.Kind == vfs.OpOpen && strings.HasSuffix(o.Name, name):
-					change() // between the list of names and the first of them
+					change() // after the directory is listed, before the first file is read
 				}
 				return nil
 			})

@@ -11,13 +11,13 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// Replicas are the node's partitions, nil where it is no broker.
+// Replicas returns the replica manager, or nil if the node has no broker role.
 func (n *Node) Replicas() *replica.Manager { return n.replicas }
 
-// Quorum is the node's controller, nil where it is none.
+// Quorum returns the quorum member, or nil if the node has no controller role.
 func (n *Node) Quorum() *quorum.Host { return n.host }
 
-// BrokerEpoch is that of the registration, -1 before it.
+// BrokerEpoch returns the broker epoch, or -1 if no broker has registered.
 func (n *Node) BrokerEpoch() int64 {
 	if n.broker == nil {
 		return -1
@@ -25,7 +25,7 @@ func (n *Node) BrokerEpoch() int64 {
 	return n.broker.Epoch()
 }
 
-// Image is the metadata as the node's broker has applied it.
+// Image returns the metadata that the broker has applied. The node must have the broker role.
 func (n *Node) Image() *metadata.Image { return n.broker.Image() }
 
 // ID returns node.id.

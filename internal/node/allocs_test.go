@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// rawNode is a whole node in this process and one plain connection to it, whose own side allocates nothing: what is
-// counted is the node's.
+// rawNode is an in-process node with a connection whose client side does not allocate, so that only the node's
+// allocations are counted.
 type rawNode struct {
 	tb       testing.TB
 	nc       net.Conn
@@ -62,7 +62,7 @@ func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
 	return r
 }
 
-// request sends a frame and returns the answer's, without its size; it is valid until the next.
+// request sends a frame and returns the response without its size prefix. The result is valid until the next call.
 func (r *rawNode) request(frame []byte) []byte {
 	if _, err := r.nc.Write(frame); err != nil {
 		r.tb.Fatal(err)
@@ -112,7 +112,7 @@ func fetchFrame(topic string, maxBytes int32) []byte {
 	return frameOf(req)
 }
 
-// code is the first error code of an answer to produceFrame: after correlation id, tags, topics, name and partitions.
+// code returns the first partition's error code in a response to produceFrame.
 func (r *rawNode) code(topic string, response []byte) int16 {
 	return int16(binary.BigEndian.Uint16(response[4+1+1+1+len(topic)+1+4:]))
 }
@@ -123,11 +123,11 @@ func (r *rawNode) produced(topic string, response []byte) {
 	}
 }
 
-// allocsBound is more than a request of one partition takes through the whole node, and far less than its records.
+// allocsBound is above the allocations of a single-partition request, and far below its record count.
 const allocsBound = 60
 
-// A Produce request costs the same few allocations however many records it holds, through the whole node: socket,
-// decoding, validation (of decompressed records, too), log, answer.
+// The allocations of a Produce request, from socket to response and including decompression, do not depend on its
+// record count.
 func TestProduceAllocatesNothingPerRecord(t *testing.T) {
 	if underRace {
 		t.Skip("pools forget at random under the race detector")
@@ -148,7 +148,7 @@ func TestProduceAllocatesNothingPerRecord(t *testing.T) {
 	}
 }
 
-// A Fetch costs the same few allocations however many records it returns, copied into the answer or sent from the file.
+// The allocations of a Fetch do not depend on its record count, whether records are copied or sent from the file.
 func TestFetchAllocatesNothingPerRecord(t *testing.T) {
 	if underRace {
 		t.Skip("pools forget at random under the race detector")

@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// denyOne allows everything but the pairs of operation and resource it is told.
+// denyOne is an authorizer that denies only the configured operation and resource pairs.
 type denyOne struct {
 	mu     sync.Mutex
 	denied []denial
@@ -44,8 +44,7 @@ func (d *denyOne) set(denied ...denial) {
 	d.denied = denied
 }
 
-// authorizedNode starts a node that asks d, and dials its client listener and its
-// controller listener.
+// authorizedNode starts a node with authorizer d, and connects to its client and controller listeners.
 func authorizedNode(t *testing.T, d *denyOne) (broker, controller *wire.Conn) {
 	t.Helper()
 	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: []string{
@@ -82,18 +81,17 @@ var (
 	onCluster = security.TheCluster
 )
 
-// authorizationCase is one API: what it asks for, and where the answer says no.
+// authorizationCase describes the permissions that one API needs and where its response reports a denial.
 type authorizationCase struct {
 	name    string
 	request func() kmsg.Request
 	code    func(kmsg.Response) int16
-	denied  []denial // all of them together refuse it
+	denied  []denial // the request fails if all are denied
 	want    *kerr.Error
 }
 
-// Every API asks the authorizer, for the resource and operation that Kafka asks for,
-// and answers with Kafka's code when it says no. The same request passes when
-// something else is denied.
+// Every API checks the same resource and operation as Kafka, and returns Kafka's error code on denial. Denying an
+// unrelated permission has no effect.
 func TestEveryAPIAsksTheAuthorizer(t *testing.T) {
 	t.Parallel()
 	d := &denyOne{}
@@ -162,7 +160,7 @@ func prepareTopicAndGroup(t *testing.T, request func(kmsg.Request) kmsg.Response
 	}
 }
 
-// prepareTransactionalID has the transactional id there, so that lists can show it.
+// prepareTransactionalID creates the transactional ID, so that it can be listed.
 func prepareTransactionalID(t *testing.T, request func(kmsg.Request) kmsg.Response) {
 	t.Helper()
 	find := kmsg.NewPtrFindCoordinatorRequest()
@@ -443,7 +441,7 @@ func brokerAuthorization() []authorizationCase {
 		{"DescribeLogDirs", func() kmsg.Request { return kmsg.NewPtrDescribeLogDirsRequest() }, func(r kmsg.Response) int16 {
 			resp := r.(*kmsg.DescribeLogDirsResponse)
 			if resp.ErrorCode != 0 && len(resp.Dirs) > 0 {
-				return 0 // denied, and told nevertheless
+				return 0 // data returned despite the denial
 			}
 			return resp.ErrorCode
 		}, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
@@ -505,7 +503,7 @@ func brokerAuthorization() []authorizationCase {
 			if code := r.(*kmsg.AddRaftVoterResponse).ErrorCode; code == kerr.ClusterAuthorizationFailed.Code {
 				return code
 			}
-			return 0 // allowed, and it is nobody
+			return 0 // allowed, but the node is unknown
 		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"RemoveRaftVoter", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() }, func(r kmsg.Response) int16 {
 			if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
@@ -520,7 +518,7 @@ func brokerAuthorization() []authorizationCase {
 			return req
 		}, func(r kmsg.Response) int16 {
 			if r.(*kmsg.DescribeClusterResponse).ClusterAuthorizedOperations == 0 {
-				return kerr.ClusterAuthorizationFailed.Code // the operations are kept back
+				return kerr.ClusterAuthorizationFailed.Code // authorized operations are omitted
 			}
 			return 0
 		}, []denial{{security.Describe, onCluster}}, kerr.ClusterAuthorizationFailed},
@@ -641,7 +639,7 @@ func controllerAuthorization() []authorizationCase {
 			if code := r.(*kmsg.AddRaftVoterResponse).ErrorCode; code == kerr.ClusterAuthorizationFailed.Code {
 				return code
 			}
-			return 0 // allowed, and it is nobody
+			return 0 // allowed, but the node is unknown
 		}, []denial{{security.Alter, onCluster}}, kerr.ClusterAuthorizationFailed},
 		{"RemoveRaftVoter at the controller", func() kmsg.Request { return kmsg.NewPtrRemoveRaftVoterRequest() }, func(r kmsg.Response) int16 {
 			if code := r.(*kmsg.RemoveRaftVoterResponse).ErrorCode; code != kerr.VoterNotFound.Code {
@@ -709,8 +707,8 @@ func consumerHeartbeat() kmsg.Request {
 	return req
 }
 
-// The rings take the right to read the topic, and a request that makes no sense gets the protocol's error.
-func TestEventsAreRefused(t *testing.T) {
+// Reading buffered events needs Read on the event topic. A malformed request gets INVALID_REQUEST.
+func TestInvalidEventRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	rights := &denyOne{}
 	broker, _ := authorizedNode(t, rights)

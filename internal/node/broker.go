@@ -25,7 +25,7 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// advertised are the endpoints that clients are told.
+// advertised returns the endpoints that the broker registers.
 func (n *Node) advertised() []broker.Endpoint {
 	var endpoints []broker.Endpoint
 	for _, l := range n.config.AdvertisedListeners() {
@@ -36,7 +36,7 @@ func (n *Node) advertised() []broker.Endpoint {
 	return endpoints
 }
 
-// controllers are the places where this broker looks for the quorum.
+// controllers returns the addresses at which the broker looks for the active controller.
 func (n *Node) controllers() ([]broker.Controller, error) {
 	voters, err := n.config.QuorumVoters()
 	if err != nil {
@@ -149,7 +149,7 @@ func (n *Node) startBroker() error {
 	return nil
 }
 
-// startTransactions makes the transaction coordinator, and what carries its words to other brokers.
+// startTransactions creates the transaction coordinator and its inter-broker channel.
 func (n *Node) startTransactions() {
 	n.txnChannel = broker.NewTxnChannel(n.broker, func() *coordinator.Transactions { return n.txns }, broker.TxnChannelOptions{
 		Listener: n.config.InterBrokerListener(), Replicas: n.replicas, Groups: n.groups, RequestTimeout: n.config.Duration("request.timeout.ms"),
@@ -169,18 +169,19 @@ func (n *Node) startTransactions() {
 	n.onStop(n.txns.Close)
 }
 
-// leader is the broker with that id, as a source of its partitions.
+// leader returns the endpoint from which followers fetch the partitions led by broker id.
 func (n *Node) leader(id int32) replica.Leader {
 	return n.opts.Leader(id, n.broker.Leader(id, n.followOptions()))
 }
 
-// mayMigrate says whether groups with members may move between the classic protocol and that of KIP-848 in a direction.
+// mayMigrate reports whether group.consumer.migration.policy allows online migration in a direction, "upgrade" or
+// "downgrade" (KIP-848).
 func mayMigrate(c *config.Broker, direction string) bool {
 	policy := c.String("group.consumer.migration.policy")
 	return policy == "bidirectional" || policy == direction
 }
 
-// consumerSettings are those of a group: its own, or else the node's.
+// consumerSettings returns a function that resolves a group's config, falling back to the broker's.
 func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image, string) group.ConsumerSettings {
 	return func(image *metadata.Image, id string) group.ConsumerSettings {
 		own := image.Config(metadata.ConfigResource{Type: metadata.ResourceGroup, Name: id})
@@ -193,7 +194,7 @@ func consumerSettings(static *config.Broker, nodeID int32) func(*metadata.Image,
 	}
 }
 
-// followOptions say how partitions are copied from other brokers.
+// followOptions returns the replica fetcher settings.
 func (n *Node) followOptions() broker.FollowOptions {
 	return broker.FollowOptions{
 		Listener: n.config.InterBrokerListener(), MaxWait: n.config.Duration("replica.fetch.wait.max.ms"), MinBytes: int32(n.config.Int("replica.fetch.min.bytes")),
@@ -210,7 +211,7 @@ func (n *Node) fullDirectories() (ids [][16]byte) {
 	return ids
 }
 
-// setBrokerReadiness shows in /readyz how the broker stands with its controller.
+// setBrokerReadiness updates the broker condition of /readyz. An empty trouble means ready.
 func (n *Node) setBrokerReadiness(trouble string) {
 	if trouble == "" {
 		n.readiness.Met(readyBroker)
@@ -219,7 +220,7 @@ func (n *Node) setBrokerReadiness(trouble string) {
 	n.readiness.NotMet(readyBroker, trouble)
 }
 
-// publish hands an image to the parts, the log first and the coordinators last.
+// publish applies a metadata image to the replicas and then to the coordinators. The first image also loads the logs.
 func (n *Node) publish(image *metadata.Image, delta *metadata.Delta) error {
 	if delta == nil && n.broker.Image().Offset() < 0 {
 		n.readiness.Explain(readyStarted, func() string { return n.dirs.LoadProgress().String() })
@@ -264,7 +265,7 @@ func (n *Node) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	}
 }
 
-// cordon keeps new replicas out of the directories that cordoned.log.dirs names, and tells the controller.
+// cordon applies cordoned.log.dirs and reports changes to the controller (KIP-1066).
 func (n *Node) cordon(image *metadata.Image) {
 	before := n.dirs.Cordoned()
 	var named []string
@@ -297,7 +298,7 @@ func brokerFeatures() []broker.FeatureRange {
 	return ranges
 }
 
-// startLedgerWriter has the node's events copied to their topic from now on.
+// startLedgerWriter starts copying the node's events to the event topic.
 func (n *Node) startLedgerWriter() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var writer sync.WaitGroup
@@ -311,7 +312,7 @@ func (n *Node) startLedgerWriter() {
 	n.onStop(n.stopLedgerWriter)
 }
 
-// newMemberUUID is the random half of a member id, in the common 8-4-4-4-12 form.
+// newMemberUUID returns the random suffix of a member ID, a version 4 UUID.
 func newMemberUUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // it does not fail

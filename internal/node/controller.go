@@ -23,14 +23,12 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// The controller's part of a node: its voter, its connections to the others, and its registration.
-
 // Identity returns the cluster, node and metadata directory IDs that identify this node in the quorum.
 func (n *Node) Identity() quorum.Identity {
 	return quorum.Identity{ClusterID: n.plan.ClusterID, NodeID: n.id, DirectoryID: n.plan.IDs[n.plan.MetadataDir]}
 }
 
-// connectControllers makes the mesh by which this controller speaks with the others of controller.quorum.voters.
+// connectControllers creates the transport to the other controllers.
 func (n *Node) connectControllers() error {
 	voters, err := n.config.QuorumVoters()
 	if err != nil {
@@ -52,7 +50,7 @@ func (n *Node) connectControllers() error {
 	return nil
 }
 
-// staticVoters are the ids in controller.quorum.voters, this node's own if there are none.
+// staticVoters returns the IDs in controller.quorum.voters, or this node's ID if that is empty.
 func (n *Node) staticVoters() ([]int32, error) {
 	voters, err := n.config.QuorumVoters()
 	if err != nil {
@@ -71,8 +69,8 @@ func (n *Node) staticVoters() ([]int32, error) {
 	return ids, nil
 }
 
-// formatQuorum prepares a new metadata directory: whole where this node is the only voter, else for formQuorum to
-// complete when the others have been heard of.
+// formatQuorum formats a new metadata directory. With several static voters it only marks the directory, and formQuorum
+// completes it.
 func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 	voters, err := n.staticVoters()
 	if err != nil {
@@ -80,7 +78,7 @@ func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 	}
 	if len(voters) > 1 {
 		if n.config.String("cluster.id") == "" {
-			return errors.New("several voters can only form a quorum if they know that they belong together: set cluster.id to the same value on each, for example cluster.id=my-cluster")
+			return errors.New("a quorum of several voters requires a cluster ID: set cluster.id to the same value on each, for example cluster.id=my-cluster")
 		}
 		return quorum.MarkForming(n.fs, dir)
 	}
@@ -94,9 +92,9 @@ func (n *Node) formatQuorum(dir string, id kafka.UUID) error {
 	return n.writeQuorum(dir, id, []quorum.Voter{self})
 }
 
-// joinsDynamicQuorum says whether a new controller waits to be added to a quorum (KIP-853) instead of founding one: if each
-// founded its own there would be several clusters of one id. One bootstrap server and no cluster.id is Kafka's stock
-// server.properties, a single node.
+// joinsDynamicQuorum reports whether a new controller waits to be added to a quorum (KIP-853) instead of bootstrapping
+// one, which would create several clusters with one ID. One bootstrap server without cluster.id is Kafka's stock
+// single-node configuration, and does bootstrap.
 func (n *Node) joinsDynamicQuorum() bool {
 	servers := len(n.config.List("controller.quorum.bootstrap.servers"))
 	static := len(n.config.List("controller.quorum.voters")) > 0
@@ -149,7 +147,8 @@ func (n *Node) writeQuorum(dir string, id kafka.UUID, voters []quorum.Voter) err
 	})
 }
 
-// formatAsObserver makes this node a controller without a vote: its quorum is there, and knows it by a directory that is gone.
+// formatAsObserver formats the controller without a vote, because the existing quorum lists this node with a lost
+// directory.
 func (n *Node) formatAsObserver(why error) error {
 	dir := n.plan.MetadataDir
 	err := n.writeNoVoter(dir, n.plan.IDs[dir])
@@ -159,11 +158,11 @@ func (n *Node) formatAsObserver(why error) error {
 	if err != nil {
 		return err
 	}
-	n.logger.Warn("the quorum does not know this metadata directory", "node", n.id, "cause", why)
+	n.logger.Warn("metadata directory is not in the voter set; starting without a vote", "node", n.id, "cause", why)
 	return nil
 }
 
-// ownController is where this controller listens.
+// ownController returns this controller's advertised address.
 func (n *Node) ownController() string {
 	for _, e := range n.controllerEndpoints() {
 		return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
@@ -171,7 +170,7 @@ func (n *Node) ownController() string {
 	return ""
 }
 
-// formQuorum waits, in a new quorum of several voters, until all have been heard of, and formats this one's part.
+// formQuorum completes the format of a new multi-voter quorum, after waiting for every voter's identity.
 func (n *Node) formQuorum(ctx context.Context) error {
 	dir := n.plan.MetadataDir
 	forming, err := quorum.Forming(n.fs, dir)
@@ -185,7 +184,7 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	n.logger.Info("forming the quorum", "cluster", n.plan.ClusterID, "node", n.id, "directory", n.plan.IDs[dir].String(), "voters", ids)
 	voters, err := n.peers.Form(ctx, ids, func(text string) {
 		n.logger.Info("waiting for the other voters", "cause", text)
-		n.readiness.NotMet(readyStarted, "waits for the other voters of its quorum: "+text)
+		n.readiness.NotMet(readyStarted, "waiting for the other voters of its quorum: "+text)
 	})
 	n.readiness.NotMet(readyStarted, "has not been reached yet")
 	var emptied *quorum.EmptiedDiskError
@@ -202,7 +201,7 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	if err := quorum.Formed(n.fs, dir); err != nil {
 		return err
 	}
-	n.logger.Info("formatted", "cluster", n.plan.ClusterID, "node", n.id, "metadata_dir", dir, "voters", ids)
+	n.logger.Info("formatted quorum state", "cluster", n.plan.ClusterID, "node", n.id, "metadataDir", dir, "voters", ids)
 	return nil
 }
 
@@ -281,7 +280,7 @@ func (n *Node) startQuorum(ctx context.Context) error {
 		}
 		n.readiness.Met(readyVoter)
 	}
-	// In the background: the other voters may not have started yet, and need this node to.
+	// Register in the background: voters that start later need this node to be running.
 	joining, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() { n.followMembership(joining) })
@@ -380,7 +379,7 @@ func (n *Node) requestController(ctx context.Context, addr string, req kmsg.Requ
 	return conn.Request(ctx, req)
 }
 
-// registerInterval is how often a controller that is not registered tries to be.
+// registerInterval is the retry interval of controller registration.
 const registerInterval = 200 * time.Millisecond
 
 // registerWithLeader sends this controller's registration to the active one.
@@ -400,7 +399,7 @@ func (n *Node) registerWithLeader(ctx context.Context) error {
 	return kerr.ErrorForCode(resp.(*kmsg.ControllerRegistrationResponse).ErrorCode)
 }
 
-// controllerRegistration is what the metadata log is told of this controller.
+// controllerRegistration builds this node's ControllerRegistration request (KIP-919).
 func (n *Node) controllerRegistration() *kmsg.ControllerRegistrationRequest {
 	req := kmsg.NewPtrControllerRegistrationRequest()
 	req.ControllerID, req.IncarnationID = n.id, n.incarnation
@@ -419,9 +418,9 @@ func (n *Node) controllerRegistration() *kmsg.ControllerRegistrationRequest {
 	return req
 }
 
-// releaseReserve gives the metadata log, whose disk is full, part of what is kept for that.
+// releaseReserve shrinks the reserve file when the metadata log runs out of disk space.
 func (n *Node) releaseReserve() {
 	if n.dirs.ReleaseBallast(n.plan.MetadataDir) {
-		n.logger.Warn("the disk is full: part of the reserve file is given up for the metadata log", "dir", n.plan.MetadataDir)
+		n.logger.Warn("disk is full; released part of the reserve file for the metadata log", "dir", n.plan.MetadataDir)
 	}
 }

@@ -17,14 +17,13 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// metaPropertiesName is the file that says whose a directory is.
+// metaPropertiesName is the file that holds a directory's cluster, node and directory IDs.
 const metaPropertiesName = "meta.properties"
 
-// metaPropertiesHint tells a person what the file holds.
-const metaPropertiesHint = "version=1, and cluster.id, node.id and directory.id as they were"
+// metaPropertiesHint describes the file's content in errors that ask to restore it.
+const metaPropertiesHint = "version=1 and the original cluster.id, node.id and directory.id"
 
-// DirectoryError says why a data directory is not used, and what to do. Nothing was
-// changed in it.
+// DirectoryError reports an unusable data directory. The directory was not modified.
 type DirectoryError struct {
 	Dir    string
 	Reason string
@@ -40,28 +39,28 @@ func (e *DirectoryError) Error() string {
 
 func (e *DirectoryError) Unwrap() error { return e.Err }
 
-// directoryPlan is what a look at the data directories found: whose they are, and
-// which of them are to be formatted.
+// directoryPlan records the identity of the data directories and which of them need formatting.
 type directoryPlan struct {
 	ClusterID   string
 	NodeID      int32
 	MetadataDir string
-	// IDs are the directory ids by cleaned path (as log.Dirs names them), of new ones too.
+	// IDs maps cleaned paths, as used by log.Dirs, to directory IDs. It includes new directories.
 	IDs map[string]kafka.UUID
-	// Failed are log directories that are unreadable or have no space to start, and why. The node goes on without them.
+	// Failed maps unreadable or full log directories to the cause. The node starts without them.
 	Failed map[string]error
 	fresh  []string
-	// missing are those of fresh that do not exist yet.
+	// missing is the subset of fresh that does not exist yet.
 	missing []string
-	// rewrite are directories of before directory ids: they get one now.
+	// rewrite lists the directories whose meta.properties lacks a directory ID.
 	rewrite []string
 	v0      map[string]bool
 }
 
-// newDirectoryPlan looks at the data directories without changing anything. A missing
-// or empty directory will be formatted; one that holds other things and no
-// meta.properties, and one of another cluster or node, are refused; so are a metadata directory that cannot be read, and
-// log directories if none can. One of several that cannot be read is noted as failed. clusterID is the configured one, "" for none.
+// newDirectoryPlan inspects the data directories without modifying them. Missing or empty ones are planned for
+// formatting, and unreadable log directories are marked as failed. clusterID is "" if it is not configured.
+//
+// It fails if a directory has foreign files or belongs to another cluster or node, or if the metadata directory or all
+// log directories are unusable.
 func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int32, clusterID string) (*directoryPlan, error) {
 	plan := &directoryPlan{ClusterID: clusterID, NodeID: nodeID, MetadataDir: filepath.Clean(metadataDir), IDs: map[string]kafka.UUID{}, Failed: map[string]error{}, v0: map[string]bool{}}
 	var all []string
@@ -114,12 +113,12 @@ func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int
 			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s is damaged: it names neither a cluster nor a node; restore it (%s)", file, metaPropertiesHint)}
 		}
 		if props.NodeID != nil && *props.NodeID != nodeID {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s says node.id=%d, this node is configured as %d: set node.id=%d, or give this node a directory of its own", file, *props.NodeID, nodeID, *props.NodeID)}
+			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has node.id=%d, this node is configured as %d: set node.id=%d, or give this node a directory of its own", file, *props.NodeID, nodeID, *props.NodeID)}
 		}
 		if plan.ClusterID == "" {
 			plan.ClusterID, from = props.ClusterID, file
 		} else if props.ClusterID != "" && props.ClusterID != plan.ClusterID {
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s says cluster.id=%s, but %s says %s: this directory belongs to another cluster", file, props.ClusterID, from, plan.ClusterID)}
+			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has cluster.id=%s, but %s has %s: this directory belongs to another cluster", file, props.ClusterID, from, plan.ClusterID)}
 		}
 		id := props.DirectoryID
 		switch {
@@ -131,7 +130,7 @@ func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int
 			plan.rewrite = append(plan.rewrite, dir)
 			plan.v0[dir] = props.Version == 0
 		case id.Reserved():
-			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s says directory.id=%s, which is reserved", file, id)}
+			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("%s has directory.id=%s, which is reserved", file, id)}
 		}
 		if other, twice := seen[id]; twice {
 			return nil, &DirectoryError{Dir: dir, Reason: fmt.Sprintf("directory.id=%s is also that of %s: one of them is a copy", id, other)}
@@ -150,7 +149,7 @@ func newDirectoryPlan(fsys vfs.FS, dirs []string, metadataDir string, nodeID int
 	return plan, nil
 }
 
-// checkAnyUsable is an error when every log directory has failed.
+// checkAnyUsable returns an error if every log directory has failed.
 func (p *directoryPlan) checkAnyUsable(dirs []string) (first error) {
 	for _, dir := range dirs {
 		failed := p.Failed[filepath.Clean(dir)]
@@ -164,20 +163,19 @@ func (p *directoryPlan) checkAnyUsable(dirs []string) (first error) {
 	return first
 }
 
-// unreadableError says that the disk does not let a directory be read.
+// unreadableError marks an I/O error from listing a directory.
 type unreadableError struct{ err error }
 
 func (e *unreadableError) Error() string { return e.err.Error() }
 func (e *unreadableError) Unwrap() error { return e.err }
 
-// minSpaceToFormat is the space, in bytes, that a first start needs on a disk, and leastRoomAgain what a later one does: a few
-// small files are written before it can serve.
+// Free bytes required for the small files that a first start and a restart write.
 const (
 	minSpaceToFormat  = 256 << 10
 	minSpaceToRestart = 32 << 10
 )
 
-// checkDiskSpace refuses a full disk before anything is begun there. What was kept for this is room.
+// checkDiskSpace returns an error if dir has too little free space to start. The reserve file counts as free.
 func checkDiskSpace(fsys vfs.FS, dir string, formatted bool) error {
 	at := filepath.Clean(dir)
 	least := int64(minSpaceToFormat)
@@ -191,9 +189,9 @@ func checkDiskSpace(fsys vfs.FS, dir string, formatted bool) error {
 			continue
 		}
 		if err == nil && usable < least {
-			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("the disk is full (%d bytes are free): make room, or name another directory", usable)}
+			return &DirectoryError{Dir: dir, Reason: fmt.Sprintf("the disk is full (%d bytes are free): free disk space, or use another directory", usable)}
 		}
-		return nil // what is wrong otherwise, reading the directory says better
+		return nil // other errors are reported when the directory is read
 	}
 }
 
@@ -202,8 +200,7 @@ var volumeEntries = []string{
 	"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".fseventsd", ".Spotlight-V100", ".Trashes", ".gitkeep",
 }
 
-// checkFormattable lets a directory be formatted that is missing, empty, or holds
-// only what an interrupted format leaves: nothing in it was ever used.
+// checkFormattable returns an error unless dir is missing, empty, or holds only the remains of an interrupted format.
 func checkFormattable(fsys vfs.FS, dir string) error {
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -227,8 +224,8 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 	return nil
 }
 
-// leftByFormat says whether a file of that name may be in a directory that is not formatted yet: it holds nothing while
-// there are no partitions.
+// leftByFormat reports whether an interrupted format can leave this file behind. Without partitions such files hold no
+// data.
 func leftByFormat(name string) bool {
 	switch name {
 	case log.LockName, log.CleanShutdownName, log.RecoveryPointCheckpoint, log.LogStartCheckpoint, log.HighWatermarkCheckpoint, "bootstrap.checkpoint":
@@ -237,8 +234,8 @@ func leftByFormat(name string) bool {
 	return strings.HasSuffix(name, ".tmp")
 }
 
-// Undo takes back what a start that failed has put into new directories. It is called with the directories locked;
-// RemoveMissing comes after.
+// Undo removes the files that a failed start wrote to new directories. The caller holds the directory locks, and calls
+// RemoveMissing afterwards.
 func (p *directoryPlan) Undo(fsys vfs.FS) {
 	for _, dir := range p.fresh {
 		entries, err := fsys.ReadDir(dir)
@@ -246,9 +243,9 @@ func (p *directoryPlan) Undo(fsys vfs.FS) {
 			continue
 		}
 		for _, entry := range entries {
-			// What cannot be removed is what an interrupted format leaves too.
+			// Ignore errors: the next start accepts the remains of an interrupted format.
 			switch name := entry.Name(); {
-			case name == log.LockName: // held
+			case name == log.LockName: // still locked
 			case name == metaPropertiesName, leftByFormat(name):
 				_ = fsys.Remove(filepath.Join(dir, name))
 			case name == kafka.MetadataTopic+"-0" && !everUsed(fsys, filepath.Join(dir, name)):
@@ -265,7 +262,7 @@ func (p *directoryPlan) RemoveMissing(fsys vfs.FS) {
 	}
 }
 
-// everUsed says whether a metadata log was ever opened in the directory.
+// everUsed reports whether a metadata log was ever opened in dir.
 func everUsed(fsys vfs.FS, dir string) bool {
 	entries, err := fsys.ReadDir(dir)
 	return err != nil || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.HasSuffix(e.Name(), ".log") })
@@ -284,21 +281,21 @@ func (p *directoryPlan) Exclude(offline []string) {
 	p.fresh, p.rewrite = slices.DeleteFunc(p.fresh, exclude), slices.DeleteFunc(p.rewrite, exclude)
 }
 
-// Fresh are the directories that are to be formatted, sorted.
+// Fresh returns the directories to format, sorted.
 func (p *directoryPlan) Fresh() []string { return slices.Sorted(slices.Values(p.fresh)) }
 
-// FormatsQuorum says whether this start formats the metadata directory.
+// FormatsQuorum reports whether the metadata directory needs formatting.
 func (p *directoryPlan) FormatsQuorum() bool { return slices.Contains(p.fresh, p.MetadataDir) }
 
-// Apply formats what the plan says. It is called with the directories locked. format
-// writes the quorum's first state into the metadata directory, when that is new;
-// meta.properties comes last, so that a directory which has it is whole.
+// Apply formats the new directories and assigns missing directory IDs. The caller holds the directory locks. format
+// writes the initial quorum state. meta.properties is written last, so its presence marks a complete format.
 func (p *directoryPlan) Apply(fsys vfs.FS, format func(dir string, id kafka.UUID) error) error {
 	for _, dir := range p.fresh {
 		if err := fsys.MkdirAll(dir, 0o755); err != nil {
 			return &DirectoryError{Dir: dir, Reason: "cannot be created", Err: err}
 		}
-		// A directory that goes with the power takes a voter's vote with it. The parent is not ours: it may not be readable.
+		// Sync the parent so that a voter's directory survives power loss. This is best effort: the parent may be
+		// unreadable.
 		_ = fsys.SyncDir(filepath.Dir(dir))
 		if dir == p.MetadataDir && format != nil {
 			if err := fsys.RemoveAll(filepath.Join(dir, kafka.MetadataTopic+"-0")); err != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// However a directory is written, the plan names it as the log directories do: cleaned.
-// A broker whose directory has no id there is refused by the controller.
+// The plan uses cleaned paths, like log.Dirs. Otherwise a directory would have no ID, and the controller would reject
+// the registration.
 func TestPlanNamesDirectoriesCleaned(t *testing.T) {
 	t.Parallel()
 	plan, err := newDirectoryPlan(vfs.NewMem(), []string{"./stele-data", "/var//lib/stele/"}, "./stele-data/", 1, "")
@@ -25,9 +25,9 @@ func TestPlanNamesDirectoriesCleaned(t *testing.T) {
 	}
 }
 
-// One of several log directories that the disk does not let us read is noted and gone on without; the metadata directory,
-// and the last one, are refused.
-func TestPlanGoesOnWithoutAFailedDirectory(t *testing.T) {
+// An unreadable log directory is marked as failed, unless it is the metadata directory or the last one, which is an
+// error.
+func TestPlanSkipsFailedDirectory(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
 	plan, err := newDirectoryPlan(disk, []string{"/a", "/b", "/c"}, "/a", 1, "")
@@ -58,8 +58,8 @@ func TestPlanGoesOnWithoutAFailedDirectory(t *testing.T) {
 	}
 }
 
-// What a start has formatted is there after a loss of power, also a metadata directory that is none of the log directories:
-// a controller that finds it empty would have no vote any more.
+// Formatted directories, including a separate metadata directory, survive power loss. Otherwise a controller would lose
+// its vote.
 func TestFormattedDirectoriesSurviveALossOfPower(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewMem()
@@ -68,7 +68,7 @@ func TestFormattedDirectoriesSurviveALossOfPower(t *testing.T) {
 		err = plan.Apply(disk, nil)
 	}
 	if err == nil {
-		err = disk.SyncDir("/") // the machine's own
+		err = disk.SyncDir("/") // exists before the node starts
 	}
 	if err != nil {
 		t.Fatal(err)

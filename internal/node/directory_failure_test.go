@@ -15,9 +15,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// One of two log directories fails under a broker: its heartbeat says so, the registration loses the directory, the in-sync
-// sets lose the replicas there, and clients see them as offline; new partitions go to the other. With the other gone too the
-// process ends and names it.
+// When one of two log directories fails, it is removed from the registration, its replicas leave the ISR and clients
+// see them as offline. When the second fails too, the node fails with an error that names it.
 func TestM029_log_directories_fail(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -53,7 +52,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 	if err := os.RemoveAll(second); err != nil {
 		t.Fatal(err)
 	}
-	// It is missed when a file is opened in it.
+	// The failure is detected when a file is opened in the directory.
 	write := func(partition int32) {
 		req := kmsg.NewPtrProduceRequest()
 		req.Acks, req.TimeoutMillis = 1, 1000

@@ -21,8 +21,8 @@ import (
 
 var update = flag.Bool("update", false, "write the generated pages of docs/ anew")
 
-// The generated pages of docs/ say what the tables in the code say.
-// `go test ./internal/node -run TestDocs -update` writes them.
+// The generated pages of docs/ match the tables in the code. `go test ./internal/node -run TestDocs -update`
+// regenerates them.
 func TestDocs(t *testing.T) {
 	t.Parallel()
 	for name, page := range map[string]string{"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(), "metrics.md": metricsPage()} {
@@ -160,7 +160,7 @@ Names, types and defaults are Apache Kafka's. A setting is looked for in this or
 	return strings.TrimRight(b.String(), "\n") + "\n"
 }
 
-// served is by key and listener the newest version that a node answers.
+// served returns the highest supported version of each API key, for broker and controller listeners.
 func served() (map[int16]int16, map[int16]int16) {
 	onBroker, onController := map[int16]int16{}, map[int16]int16{}
 	add := func(h network.Handler) {
@@ -182,14 +182,14 @@ func served() (map[int16]int16, map[int16]int16) {
 	for _, h := range server.NewControllerAPI("").Handlers() {
 		add(h)
 	}
-	// ApiVersions is answered by the listener itself.
+	// The network layer handles ApiVersions.
 	add(network.Handler{Key: wire.KeyApiVersions, Scopes: wire.ScopeBroker | wire.ScopeController})
 	return onBroker, onController
 }
 
-// raftsOwn are the APIs by which Kafka's controllers agree: Vote, BeginQuorumEpoch,
-// EndQuorumEpoch, UpdateRaftVoter. Ours agree over raft's own transport.
-var raftsOwn = []int16{52, 53, 54, 82}
+// kraftAPIs are Vote, BeginQuorumEpoch, EndQuorumEpoch and UpdateRaftVoter. Stele's controllers use their own Raft
+// transport instead.
+var kraftAPIs = []int16{52, 53, 54, 82}
 
 func compatibilityPage() string {
 	onBroker, onController := served()
@@ -211,7 +211,7 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. An API that is missing her
 			return fmt.Sprint(newest)
 		case ok:
 			return fmt.Sprintf("%d-%d", api.Min, newest)
-		case slices.Contains(raftsOwn, api.Key):
+		case slices.Contains(kraftAPIs, api.Key):
 			return "never"
 		case api.Scopes&scope != 0:
 			return "not yet"

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// leaderContract asks an endpoint what fetchers ask, and says what it answers.
+// leaderContract sends a fetcher's requests to an endpoint and returns the results.
 func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (responses []string) {
 	t.Helper()
 	p, err := n.replicas.Partition(topic, 0)
@@ -94,12 +94,12 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 	return responses
 }
 
-// Section 6, KAFKA-20770: a fetcher asks this broker's own replica and another broker the same, and gets the same answers:
-// what is not known is -1 from both, never 0, and 0 is 0 where it is meant.
+// KAFKA-20770: the local and remote leader endpoints return the same results. Unknown values are -1, never 0.
 func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	// A broker is no follower of itself, so what it asks as one is refused; consumers' replica id -1 is not asked for here.
+	// A broker is not its own follower, so its follower fetch is rejected. The consumer replica ID -1 is not tested
+	// here.
 	n, err := startFor(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
@@ -164,8 +164,8 @@ func produceTo(t *testing.T, cl *kgo.Client, topic string, count int) {
 	}
 }
 
-// E-078 over the wire: AlterReplicaLogDirs moves a partition at the configured rate, which may be changed meanwhile;
-// DescribeLogDirs shows the copy and its lag; the controller knows where the replica is, after a restart too.
+// E-078 over the wire: AlterReplicaLogDirs moves a partition at a dynamically configurable rate, DescribeLogDirs shows
+// the future replica and its lag, and the directory assignment survives a restart.
 func TestE078_AlterReplicaLogDirs(t *testing.T) {
 	t.Parallel()
 	base := t.TempDir()

@@ -7,14 +7,14 @@ import (
 )
 
 const (
-	// maxDefaultOpenFiles is the bound on segments' files where the process may have very many handles.
+	// maxDefaultOpenFiles caps the default limit on open segment files.
 	maxDefaultOpenFiles = 16384
-	// spareHandles is what is left to everything that is neither a segment's file nor a connection: listeners, checkpoints
-	// and snapshots that are written, directories that are synced, indexes that are rebuilt.
+	// spareHandles is the number of file descriptors reserved for listeners, checkpoints, snapshots, directory syncs
+	// and index rebuilds.
 	spareHandles = 128
 )
 
-// handleLimit is how many file handles this process may have. The Go runtime has raised it as far as it may.
+// handleLimit returns RLIMIT_NOFILE, which the Go runtime has already raised to the hard limit.
 func handleLimit() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil || limit.Cur > math.MaxInt32 {
@@ -23,8 +23,8 @@ func handleLimit() int {
 	return int(limit.Cur)
 }
 
-// maxOpenFiles is the bound on open files of segments for a setting of log.max.open.files: negative for one that leaves
-// most handles to connections, 0 for none.
+// maxOpenFiles resolves log.max.open.files. A negative setting selects a quarter of the file descriptors; 0 means
+// unlimited.
 func maxOpenFiles(setting, handles int) int {
 	if setting >= 0 {
 		return setting

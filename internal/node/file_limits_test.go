@@ -4,8 +4,8 @@ import (
 	"testing"
 )
 
-// File handles are shared out between segments' files and connections so that both together fit, with some to spare.
-func TestHandlesAreSharedOut(t *testing.T) {
+// The limits on segment files and connections together stay below the file descriptor limit.
+func TestFileLimitsFitRlimit(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ setting, handles, files, connections int }{
 		{-1, 1024, 256, 640},

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// DirectoryInfo is what one directory holds.
+// DirectoryInfo is the identity and state of one data directory.
 type DirectoryInfo struct {
 	Dir       string `json:"dir"`
 	Metadata  bool   `json:"metadata"` // it holds the metadata log
@@ -29,6 +29,8 @@ type DirectoryInfo struct {
 	Quorum    string `json:"quorum,omitempty"`
 }
 
+// DescribeDirectories reads the node's directories without locking them. It returns an error for each one that is
+// unformatted, unreadable or does not match the settings.
 func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, errs []error) {
 	dirs := slices.Clone(c.LogDirs())
 	if !slices.Contains(dirs, c.MetadataDir()) {
@@ -48,7 +50,7 @@ func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, 
 		}
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			failure("is not formatted", "`stele serve` formats an empty directory at its first start, `stele storage format` does so before")
+			failure("is not formatted", "run `stele storage format`, or let `stele serve` format it at its first start")
 		case err != nil:
 			failure("cannot be read", err.Error())
 		default:
@@ -58,9 +60,9 @@ func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, 
 			}
 			switch {
 			case cluster != "" && cluster != props.ClusterID:
-				failure("is of another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
+				failure("belongs to another cluster", fmt.Sprintf("cluster.id is %s in the settings and %s in meta.properties", cluster, props.ClusterID))
 			case props.NodeID != nil && *props.NodeID != node:
-				failure("is of another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
+				failure("belongs to another node", fmt.Sprintf("node.id is %d in the settings and %d in meta.properties", node, *props.NodeID))
 			}
 			if cluster == "" {
 				cluster = props.ClusterID
@@ -74,22 +76,22 @@ func DescribeDirectories(fsys vfs.FS, c *config.Broker) (views []DirectoryInfo, 
 	return views, errs
 }
 
-// quorumState says in a few words what a metadata directory holds of a quorum.
+// quorumState summarizes the quorum state in a metadata directory.
 func quorumState(fsys vfs.FS, dir string) string {
 	forming, err := quorum.Forming(fsys, dir)
 	if err != nil {
 		return err.Error()
 	}
 	if forming {
-		return "waits for the other voters to form it"
+		return "waiting for the other voters"
 	}
 	if _, ok := quorum.StoredDirectoryID(fsys, dir); ok {
-		return "a controller's"
+		return "controller"
 	}
 	if _, err := fsys.Stat(filepath.Join(dir, kafka.MetadataTopic+"-0")); err == nil {
-		return "of Apache Kafka: taken over at the next start"
+		return "Apache Kafka: taken over at the next start"
 	}
-	return "none: a broker's"
+	return "none (broker only)"
 }
 
 // FormatOptions correspond to the flags of `stele storage format`.
@@ -107,7 +109,7 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 	opts := Options{}.withDefaults()
 	n := &Node{config: c, fs: opts.FS, opts: opts, logger: slog.New(slog.DiscardHandler), id: int32(c.Int("node.id")), readiness: telemetry.NewReadiness(), newLevel: o.MetadataVersion, standalone: o.Standalone}
 	if o.Standalone && (!c.HasRole("controller") || len(c.List("controller.quorum.voters")) > 1) {
-		return nil, "", fmt.Errorf("%w: --standalone is for a controller that begins alone: process.roles must have controller, and controller.quorum.voters name no others", ErrFormatOptions)
+		return nil, "", fmt.Errorf("%w: --standalone requires the controller role and no other nodes in controller.quorum.voters", ErrFormatOptions)
 	}
 	if err := n.planDirectories(); err != nil {
 		return nil, "", err
@@ -120,7 +122,7 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 		if o.IgnoreFormatted {
 			return []string{}, n.plan.ClusterID, nil
 		}
-		return nil, "", fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: `stele storage info` shows it; --ignore-formatted lets this pass", c.MetadataDir(), n.id, n.plan.ClusterID)
+		return nil, "", fmt.Errorf("format %s: it is formatted already, for node %d of cluster %s: see `stele storage info`, or pass --ignore-formatted", c.MetadataDir(), n.id, n.plan.ClusterID)
 	}
 	if c.HasRole("controller") && o.MetadataVersion != metadata.LevelLatest {
 		voters, err := n.staticVoters()
@@ -128,7 +130,7 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 			return nil, "", err
 		}
 		if len(voters) > 1 {
-			return nil, "", fmt.Errorf("%w: --metadata-version %d: several voters form their cluster together, at level %d", ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
+			return nil, "", fmt.Errorf("%w: --metadata-version %d: a quorum of several voters always starts at level %d", ErrFormatOptions, o.MetadataVersion, metadata.LevelLatest)
 		}
 	}
 	defer n.Kill()

@@ -18,12 +18,12 @@ import (
 )
 
 const (
-	// fuzzTopicID stands in bodies for the id of the topic that is there.
+	// fuzzTopicID is a placeholder in request bodies for the ID of the existing topic.
 	fuzzTopicID = "0123456789abcdef"
-	// fuzzLife is how many requests a node answers before a fresh one takes its place: what topics and groups
-	// they made would slow it down in the end.
+	// fuzzLife is the number of requests after which the node is replaced, because accumulated topics and groups slow
+	// it down.
 	fuzzLife = 2000
-	// fuzzParked is how long an answer is waited for: a request may park as long as it says.
+	// fuzzParked bounds the wait for a response, since a request can specify any delay.
 	fuzzParked = 40 * time.Millisecond
 )
 
@@ -59,7 +59,7 @@ func (z *fuzzed) start(t testing.TB) {
 		t.Fatalf("%v, %+v", err, resp)
 	}
 	z.topicID, z.requests = resp.Topics[0].TopicID, 0
-	// Asking for the coordinators makes their topics: without those no request would get as far as a group or a transaction.
+	// FindCoordinator creates the internal topics, without which no request reaches a coordinator.
 	for kind := range int8(2) {
 		find := kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: "g", CoordinatorType: kind}
 		if _, err := z.request(fuzzFrame(t, find.Key(), find.Version, find.AppendTo(nil)), false, 10*time.Second); err != nil {
@@ -68,14 +68,14 @@ func (z *fuzzed) start(t testing.TB) {
 	}
 }
 
-// stop checks that the node has let everything go that requests took.
+// stop checks that the node has released all request resources.
 func (z *fuzzed) stop(t testing.TB) {
 	z.await(t, 0)
 	z.n.Stop()
 	os.RemoveAll(z.dir)
 }
 
-// await waits until at most this many connections are open, the node's own apart.
+// await waits until at most this many connections are open, excluding the node's own.
 func (z *fuzzed) await(t testing.TB, most int) {
 	const own = 4 // to its controller
 	for deadline := time.Now().Add(20 * time.Second); z.n.server.Connections() > most+own; {
@@ -87,8 +87,8 @@ func (z *fuzzed) await(t testing.TB, most int) {
 	}
 }
 
-// request sends a frame on a connection of its own and returns the answer, io.EOF when the connection was closed, or
-// another error when there was no answer in time. The connection is reset in the end.
+// request sends a frame on a new connection, which it resets afterwards. It returns the response, io.EOF if the node
+// closed the connection, or a timeout error.
 func (z *fuzzed) request(frame []byte, controller bool, wait time.Duration) ([]byte, error) {
 	listener := "PLAINTEXT"
 	if controller {
@@ -101,7 +101,7 @@ func (z *fuzzed) request(frame []byte, controller bool, wait time.Duration) ([]b
 	defer c.Close()
 	_ = c.(*net.TCPConn).SetLinger(0)
 	if _, err := c.Write(frame); err != nil {
-		return nil, io.EOF // refused before it had come whole
+		return nil, io.EOF // rejected before it was fully sent
 	}
 	_ = c.SetReadDeadline(time.Now().Add(wait))
 	var size [4]byte
@@ -109,7 +109,7 @@ func (z *fuzzed) request(frame []byte, controller bool, wait time.Duration) ([]b
 		return nil, err
 	}
 	response := make([]byte, binary.BigEndian.Uint32(size[:]))
-	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second)) // what has begun comes whole
+	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second)) // a started response must complete
 	_, err = io.ReadFull(c, response)
 	return response, err
 }
@@ -124,7 +124,7 @@ func fuzzFrame(t testing.TB, key, version int16, body []byte) []byte {
 	})
 }
 
-// fuzzSeed gives every field a small value that could mean something.
+// fuzzSeed sets every field to a small, plausible value.
 func fuzzSeed(v reflect.Value, name string, depth int) {
 	switch v.Kind() {
 	case reflect.Struct:
@@ -169,9 +169,8 @@ func fuzzSeed(v reflect.Value, name string, depth int) {
 	}
 }
 
-// FuzzFrames puts requests of every API and version to a whole node: whatever the body, no handler panics, the node
-// answers, parks or closes, lets go of the connection when the client has gone, and takes no memory that neither the
-// request nor its answer accounts for.
+// FuzzFrames sends arbitrary bodies for every API and version to a node. The node must respond, delay or disconnect
+// without panicking, release the connection afterwards, and allocate only in proportion to the request and response.
 func FuzzFrames(f *testing.F) {
 	apis := wire.APIs()
 	for i, api := range apis {
@@ -234,7 +233,7 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// tooMuchForFuzzing holds back what would make thousands of partitions, which is slow and no fault.
+// tooMuchForFuzzing reports whether a request would create thousands of partitions, which is valid but slow.
 func tooMuchForFuzzing(key, version int16, body []byte) bool {
 	partitions := 0
 	switch req := kmsg.RequestForKey(key).(type) {

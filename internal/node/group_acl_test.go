@@ -10,9 +10,9 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-// Whoever asks for all offsets of a group is shown those of the topics it may describe; one that is named all the
-// same is answered TOPIC_AUTHORIZATION_FAILED.
-func TestRightsOnTopicsOfAGroup(t *testing.T) {
+// OffsetFetch for all topics omits those without Describe permission. Naming such a topic returns
+// TOPIC_AUTHORIZATION_FAILED.
+func TestOffsetFetchAuthorizesTopics(t *testing.T) {
 	t.Parallel()
 	d := &denyOne{}
 	broker, _ := authorizedNode(t, d)

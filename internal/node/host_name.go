@@ -18,7 +18,7 @@ var hostName = sync.OnceValue(func() string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	addrs, _ := net.DefaultResolver.LookupHost(ctx, name) // without a resolver the short name is the best there is
+	addrs, _ := net.DefaultResolver.LookupHost(ctx, name) // on error, use the short name
 	for _, addr := range addrs {
 		names, _ := net.DefaultResolver.LookupAddr(ctx, addr)
 		for _, full := range names {

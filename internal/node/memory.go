@@ -11,7 +11,7 @@ const connectionMemory = 64 << 10
 
 // memoryBudgets are the bounds, in bytes, of the memory that clients can make a node use.
 type memoryBudgets struct {
-	requests, response             int64 // for a single one
+	requests, response             int64 // per request or response
 	stage                          int64 // for all requests in one stage of processing
 	groups, transactions, sessions int64
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/telemetry"
 )
 
-// What must hold before /readyz says so.
+// Readiness conditions reported by /readyz.
 const (
 	readyStarted  = "start"
 	readyMetadata = "metadata directory"
@@ -30,8 +30,8 @@ const (
 	readyVoter    = "voter"
 )
 
-// listenHTTP opens the listener for metrics, health and profiles, first of all, so that
-// whoever waits for the node sees it come up. An empty http.listen opens none.
+// listenHTTP serves metrics, health checks and profiles, unless http.listen is empty. It runs early, so that /readyz
+// can report startup progress.
 func (n *Node) listenHTTP() error {
 	n.readiness = telemetry.NewReadiness(readyStarted, readyMetadata, readyBroker)
 	n.readiness.Met(readyMetadata)
@@ -47,7 +47,7 @@ func (n *Node) listenHTTP() error {
 	pages.HandleFunc("GET /metrics/partitions", n.partitionMetrics)
 	endpoint, err := telemetry.Start(n.opts.Listen, addr, pages)
 	if errors.Is(err, syscall.EADDRINUSE) && !n.config.IsSet("http.listen") {
-		// Kafka's configurations for several nodes on one machine do not know this port.
+		// Kafka configurations for several nodes on one machine do not set http.listen, and must still start.
 		n.logger.Warn("no metrics or health checks: the default address is in use; set http.listen", "address", addr)
 		return nil
 	}
@@ -62,13 +62,13 @@ func (n *Node) listenHTTP() error {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		if err := endpoint.Stop(ctx); err != nil {
-			n.logger.Warn("requests to http.listen were cut off", "cause", err)
+			n.logger.Warn("HTTP shutdown timed out; closing active requests", "cause", err)
 		}
 	})
 	return nil
 }
 
-// HTTPAddr is where metrics and health are, nil for nowhere.
+// HTTPAddr returns the bound address of http.listen, or nil if there is none.
 func (n *Node) HTTPAddr() net.Addr {
 	if n.http == nil {
 		return nil
@@ -76,87 +76,87 @@ func (n *Node) HTTPAddr() net.Addr {
 	return n.http.Addr()
 }
 
-// started publishes the parts to the goroutines that collect metrics.
+// started makes the components visible to the metrics handlers.
 func (n *Node) started() { n.running.Store(true) }
 
-// nodeMetrics lists what a node tells beside its server, for the reference page.
+// nodeMetrics is the catalog of the metrics collected in this file, except the per-partition ones.
 var nodeMetrics telemetry.Catalog
 
 var (
 	metricController     = nodeMetrics.Gauge("stele_active_controller", "1 on the node whose controller is active.", "kafka.controller:type=KafkaController,name=ActiveControllerCount")
 	metricHighWatermark  = nodeMetrics.Gauge("stele_metadata_high_watermark", "Offset below which the metadata log is committed, -1 while unknown.", "kafka.server:type=raft-metrics high-watermark")
 	metricQuorumEpoch    = nodeMetrics.Gauge("stele_quorum_leader_epoch", "Epoch of the metadata quorum.", "kafka.server:type=raft-metrics current-epoch")
-	metricTopics         = nodeMetrics.Gauge("stele_cluster_topics", "Topics of the cluster; told by the active controller.", "kafka.controller:type=KafkaController,name=GlobalTopicCount")
-	metricAllPartitions  = nodeMetrics.Gauge("stele_cluster_partitions", "Partitions of the cluster; told by the active controller.", "kafka.controller:type=KafkaController,name=GlobalPartitionCount")
-	metricLeaderless     = nodeMetrics.Gauge("stele_cluster_leaderless_partitions", "Partitions of the cluster without a leader; told by the active controller.", "kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
-	metricNotPreferred   = nodeMetrics.Gauge("stele_cluster_not_preferred_leaders", "Partitions of the cluster that another replica leads than the preferred one; told by the active controller.", "kafka.controller:type=KafkaController,name=PreferredReplicaImbalanceCount")
-	metricBrokers        = nodeMetrics.Gauge("stele_cluster_brokers", "Registered brokers, active or fenced; told by the active controller.", "kafka.controller:type=KafkaController,name=ActiveBrokerCount and FencedBrokerCount")
-	metricBrokerState    = nodeMetrics.Gauge("stele_broker_state", "Kafka's number for the state of this broker: 3 is running.", "kafka.server:type=KafkaServer,name=BrokerState")
-	metricBrokerEpoch    = nodeMetrics.Gauge("stele_broker_epoch", "Broker epoch of this registration, -1 before it.", "")
-	metricImageOffset    = nodeMetrics.Gauge("stele_metadata_image_offset", "Offset of the metadata image that this broker acts on.", "kafka.server:type=broker-metadata-metrics last-applied-record-offset")
-	metricImageLag       = nodeMetrics.Gauge("stele_metadata_lag_seconds", "Time since this broker's metadata image was last known to be current; up to 0.5 when all is well.", "kafka.server:type=broker-metadata-metrics last-applied-record-lag-ms")
-	metricPartitions     = nodeMetrics.Gauge("stele_partitions", "Partitions that have a replica here.", "kafka.server:type=ReplicaManager,name=PartitionCount")
-	metricLeaders        = nodeMetrics.Gauge("stele_leaders", "Partitions that are led here.", "kafka.server:type=ReplicaManager,name=LeaderCount")
-	metricOffline        = nodeMetrics.Gauge("stele_offline_partitions", "Partitions here whose directory or log has failed.", "kafka.server:type=ReplicaManager,name=OfflineReplicaCount")
-	metricFailed         = nodeMetrics.Gauge("stele_failed_partitions", "Partitions that are not copied from their leader any more, because of an error here, until the leader epoch rises.", "kafka.server:type=ReplicaFetcherManager,name=FailedPartitionsCount")
-	metricUnderReplica   = nodeMetrics.Gauge("stele_under_replicated_partitions", "Partitions led here with fewer in sync than replicas.", "kafka.server:type=ReplicaManager,name=UnderReplicatedPartitions")
-	metricUnderMinISR    = nodeMetrics.Gauge("stele_under_min_isr_partitions", "Partitions led here with fewer in sync than min.insync.replicas.", "kafka.server:type=ReplicaManager,name=UnderMinIsrPartitionCount")
-	metricAtMinISR       = nodeMetrics.Gauge("stele_at_min_isr_partitions", "Partitions led here that may lose no replica more.", "kafka.server:type=ReplicaManager,name=AtMinIsrPartitionCount")
-	metricISRChanges     = nodeMetrics.Counter("stele_isr_changes_total", "Committed changes of in-sync sets that this broker leads.", "kafka.server:type=ReplicaManager,name=IsrShrinksPerSec and IsrExpandsPerSec")
-	metricRoles          = nodeMetrics.Counter("stele_leader_changes_total", "Changes of a partition's leader or leader epoch, by the role that this broker has after it.", "kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
-	metricUnclean        = nodeMetrics.Counter("stele_unclean_elections_total", "How often this broker came to lead a partition without being known to have all that was acknowledged.", "kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
-	metricTruncated      = nodeMetrics.Counter("stele_truncated_offsets_total", "Offsets that followers here have cut because their leader's log has others: above the high watermark (uncommitted), where only acks=1 or 0 had acknowledged anything, and below it (committed), after an unclean election or the loss of a disk.", "")
-	metricLogEvents      = nodeMetrics.Counter("stele_log_events_total", "Truncations, moves of log start, recoveries and other events of logs.", "")
-	metricEvents         = nodeMetrics.Counter("stele_events_total", "Events of the cause ledger, by kind; `stele events` shows them.", "")
-	metricEventsLost     = nodeMetrics.Counter("stele_events_lost_total", "Those of them that were only summed up in a storm, or left the node's memory before they were in __stele_events.", "")
-	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total", "Requests whose leader epoch was older (fenced) or newer (unknown) than the one here.", "")
+	metricTopics         = nodeMetrics.Gauge("stele_cluster_topics", "Topics in the cluster. Reported by the active controller.", "kafka.controller:type=KafkaController,name=GlobalTopicCount")
+	metricAllPartitions  = nodeMetrics.Gauge("stele_cluster_partitions", "Partitions in the cluster. Reported by the active controller.", "kafka.controller:type=KafkaController,name=GlobalPartitionCount")
+	metricLeaderless     = nodeMetrics.Gauge("stele_cluster_leaderless_partitions", "Partitions without a leader. Reported by the active controller.", "kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
+	metricNotPreferred   = nodeMetrics.Gauge("stele_cluster_not_preferred_leaders", "Partitions not led by their preferred replica. Reported by the active controller.", "kafka.controller:type=KafkaController,name=PreferredReplicaImbalanceCount")
+	metricBrokers        = nodeMetrics.Gauge("stele_cluster_brokers", "Registered brokers, by state. Reported by the active controller.", "kafka.controller:type=KafkaController,name=ActiveBrokerCount and FencedBrokerCount")
+	metricBrokerState    = nodeMetrics.Gauge("stele_broker_state", "Broker state, numbered as in Kafka; 3 is running.", "kafka.server:type=KafkaServer,name=BrokerState")
+	metricBrokerEpoch    = nodeMetrics.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
+	metricImageOffset    = nodeMetrics.Gauge("stele_metadata_image_offset", "Last metadata offset that this broker has applied.", "kafka.server:type=broker-metadata-metrics last-applied-record-offset")
+	metricImageLag       = nodeMetrics.Gauge("stele_metadata_lag_seconds", "Seconds since this broker's metadata was last known to be current; normally at most 0.5.", "kafka.server:type=broker-metadata-metrics last-applied-record-lag-ms")
+	metricPartitions     = nodeMetrics.Gauge("stele_partitions", "Partitions with a replica on this broker.", "kafka.server:type=ReplicaManager,name=PartitionCount")
+	metricLeaders        = nodeMetrics.Gauge("stele_leaders", "Partitions led by this broker.", "kafka.server:type=ReplicaManager,name=LeaderCount")
+	metricOffline        = nodeMetrics.Gauge("stele_offline_partitions", "Local replicas whose log or log directory has failed.", "kafka.server:type=ReplicaManager,name=OfflineReplicaCount")
+	metricFailed         = nodeMetrics.Gauge("stele_failed_partitions", "Follower replicas that stopped fetching after a local error, until the next leader epoch.", "kafka.server:type=ReplicaFetcherManager,name=FailedPartitionsCount")
+	metricUnderReplica   = nodeMetrics.Gauge("stele_under_replicated_partitions", "Partitions led by this broker whose ISR is smaller than the replica set.", "kafka.server:type=ReplicaManager,name=UnderReplicatedPartitions")
+	metricUnderMinISR    = nodeMetrics.Gauge("stele_under_min_isr_partitions", "Partitions led by this broker whose ISR is smaller than min.insync.replicas.", "kafka.server:type=ReplicaManager,name=UnderMinIsrPartitionCount")
+	metricAtMinISR       = nodeMetrics.Gauge("stele_at_min_isr_partitions", "Partitions led by this broker whose ISR size equals min.insync.replicas.", "kafka.server:type=ReplicaManager,name=AtMinIsrPartitionCount")
+	metricISRChanges     = nodeMetrics.Counter("stele_isr_changes_total", "Committed ISR shrinks and expansions of partitions led by this broker.", "kafka.server:type=ReplicaManager,name=IsrShrinksPerSec and IsrExpandsPerSec")
+	metricRoles          = nodeMetrics.Counter("stele_leader_changes_total", "Leader or leader epoch changes, by this broker's new role.", "kafka.controller:type=ControllerStats,name=LeaderElectionRateAndTimeMs")
+	metricUnclean        = nodeMetrics.Counter("stele_unclean_elections_total", "Unclean elections won by this broker.", "kafka.controller:type=ControllerStats,name=UncleanLeaderElectionsPerSec")
+	metricTruncated      = nodeMetrics.Counter("stele_truncated_offsets_total", "Offsets truncated by followers: above the high watermark (uncommitted), or below it (committed) after an unclean election or disk loss.", "")
+	metricLogEvents      = nodeMetrics.Counter("stele_log_events_total", "Truncations, log start offset changes, recoveries and other log events.", "")
+	metricEvents         = nodeMetrics.Counter("stele_events_total", "Recorded events, by kind; `stele events` lists them.", "")
+	metricEventsLost     = nodeMetrics.Counter("stele_events_lost_total", "Events coalesced by rate limiting, or evicted before they were written to __stele_events.", "")
+	metricEpochsRejected = nodeMetrics.Counter("stele_epochs_refused_total", "Requests rejected for an older (fenced) or newer (unknown) leader epoch.", "")
 	metricProduceTimeout = nodeMetrics.Counter("stele_produce_timeouts_total", "Partitions of Produce requests that were not acknowledged in time.", "kafka.server:type=DelayedOperationExpirationMetrics,name=ExpiresPerSec")
-	metricWaiting        = nodeMetrics.Gauge("stele_waiting_requests", "Requests that wait for records, replication or time.", "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize")
-	metricProducers      = nodeMetrics.Gauge("stele_producer_ids", "Producer ids that the logs here remember, counted for each log.", "kafka.server:type=ReplicaManager,name=ProducerIdCount")
-	metricLateTxns       = nodeMetrics.Gauge("stele_late_transactions", "Partitions here with a transaction that is open for longer than transaction.max.timeout.ms and five minutes: it hangs, and read_committed consumers with it.", "kafka.server:type=ReplicaManager,name=PartitionsWithLateTransactionsCount")
+	metricWaiting        = nodeMetrics.Gauge("stele_waiting_requests", "Delayed requests waiting for records, replication or a timeout.", "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize")
+	metricProducers      = nodeMetrics.Gauge("stele_producer_ids", "Producer state entries, summed over local replicas.", "kafka.server:type=ReplicaManager,name=ProducerIdCount")
+	metricLateTxns       = nodeMetrics.Gauge("stele_late_transactions", "Local replicas with a transaction open for longer than transaction.max.timeout.ms plus five minutes.", "kafka.server:type=ReplicaManager,name=PartitionsWithLateTransactionsCount")
 	metricRecordsIn      = nodeMetrics.Counter("stele_records_in_total", "Records appended for clients.", "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec")
 	metricBytesIn        = nodeMetrics.Counter("stele_bytes_in_total", "Bytes of record batches appended for clients.", "kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec")
-	metricBytesOut       = nodeMetrics.Counter("stele_bytes_out_total", "Bytes of record batches given to consumers.", "kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec")
-	metricBytesFollowers = nodeMetrics.Counter("stele_replication_bytes_out_total", "Bytes of record batches given to followers.", "kafka.server:type=BrokerTopicMetrics,name=ReplicationBytesOutPerSec")
-	metricBytesRejected  = nodeMetrics.Counter("stele_bytes_rejected_total", "Bytes of record batches that were refused, for whatever reason.", "kafka.server:type=BrokerTopicMetrics,name=BytesRejectedPerSec")
+	metricBytesOut       = nodeMetrics.Counter("stele_bytes_out_total", "Bytes of record batches sent to consumers.", "kafka.server:type=BrokerTopicMetrics,name=BytesOutPerSec")
+	metricBytesFollowers = nodeMetrics.Counter("stele_replication_bytes_out_total", "Bytes of record batches sent to followers.", "kafka.server:type=BrokerTopicMetrics,name=ReplicationBytesOutPerSec")
+	metricBytesRejected  = nodeMetrics.Counter("stele_bytes_rejected_total", "Bytes of rejected record batches.", "kafka.server:type=BrokerTopicMetrics,name=BytesRejectedPerSec")
 	metricProduces       = nodeMetrics.Counter("stele_produce_partitions_total", "Partitions in Produce requests.", "kafka.server:type=BrokerTopicMetrics,name=TotalProduceRequestsPerSec")
-	metricProducesFailed = nodeMetrics.Counter("stele_produce_failures_total", "Those of them that were answered with an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec")
+	metricProducesFailed = nodeMetrics.Counter("stele_produce_failures_total", "Partitions in Produce requests that returned an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedProduceRequestsPerSec")
 	metricFetches        = nodeMetrics.Counter("stele_fetch_partitions_total", "Partitions in consumers' Fetch requests.", "kafka.server:type=BrokerTopicMetrics,name=TotalFetchRequestsPerSec")
-	metricFetchesFailed  = nodeMetrics.Counter("stele_fetch_failures_total", "Those of them that were answered with an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec")
-	metricGroups         = nodeMetrics.Gauge("stele_groups", "Groups coordinated here, by state.", "kafka.server:type=group-coordinator-metrics group-count (NumGroups, NumGroupsStable, ...)")
-	metricMembers        = nodeMetrics.Gauge("stele_group_members", "Members of the groups coordinated here.", "")
-	metricOffsets        = nodeMetrics.Gauge("stele_group_offsets", "Committed offsets kept here.", "kafka.coordinator.group:type=GroupMetadataManager,name=NumOffsets")
-	metricShards         = nodeMetrics.Gauge("stele_group_shards", "Partitions of __consumer_offsets that are coordinated here and loaded.", "kafka.server:type=group-coordinator-metrics num-partitions")
-	metricTxnIDs         = nodeMetrics.Gauge("stele_transactional_ids", "Transactional ids coordinated here, by state.", "")
-	metricTxnCommits     = nodeMetrics.Counter("stele_transactions_committed_total", "Transactions coordinated here that were committed.", "")
-	metricTxnAborts      = nodeMetrics.Counter("stele_transactions_aborted_total", "Transactions coordinated here that were aborted, by whomever.", "")
-	metricTxnTimeouts    = nodeMetrics.Counter("stele_transactions_timed_out_total", "Those of them that were open for longer than their producer had asked for.", "")
-	metricTxnMarkers     = nodeMetrics.Gauge("stele_transaction_markers_waiting", "Partitions of decided transactions that have no marker yet.", "kafka.coordinator.transaction:type=TransactionMarkerChannelManager,name=UnknownDestinationQueueSize and the like")
-	metricTxnShards      = nodeMetrics.Gauge("stele_transaction_shards", "Partitions of __transaction_state that are coordinated here and loaded.", "")
-	metricShardsOut      = nodeMetrics.Gauge("stele_coordinator_shards_unavailable", "Partitions of a coordinator's topic that are led here and not served, by topic and state: loading or failed.", "kafka.server:type=group-coordinator-metrics num-partitions")
+	metricFetchesFailed  = nodeMetrics.Counter("stele_fetch_failures_total", "Partitions in Fetch requests that returned an error.", "kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec")
+	metricGroups         = nodeMetrics.Gauge("stele_groups", "Groups coordinated by this broker, by state.", "kafka.server:type=group-coordinator-metrics group-count (NumGroups, NumGroupsStable, ...)")
+	metricMembers        = nodeMetrics.Gauge("stele_group_members", "Members of groups coordinated by this broker.", "")
+	metricOffsets        = nodeMetrics.Gauge("stele_group_offsets", "Committed offsets held by this broker's coordinator.", "kafka.coordinator.group:type=GroupMetadataManager,name=NumOffsets")
+	metricShards         = nodeMetrics.Gauge("stele_group_shards", "Partitions of __consumer_offsets loaded by this broker.", "kafka.server:type=group-coordinator-metrics num-partitions")
+	metricTxnIDs         = nodeMetrics.Gauge("stele_transactional_ids", "Transactional IDs coordinated by this broker, by state.", "")
+	metricTxnCommits     = nodeMetrics.Counter("stele_transactions_committed_total", "Transactions committed by this broker's coordinator.", "")
+	metricTxnAborts      = nodeMetrics.Counter("stele_transactions_aborted_total", "Transactions aborted by this broker's coordinator, for any reason.", "")
+	metricTxnTimeouts    = nodeMetrics.Counter("stele_transactions_timed_out_total", "Transactions aborted because they exceeded their timeout.", "")
+	metricTxnMarkers     = nodeMetrics.Gauge("stele_transaction_markers_waiting", "Transaction markers waiting to be written.", "kafka.coordinator.transaction:type=TransactionMarkerChannelManager,name=UnknownDestinationQueueSize and the like")
+	metricTxnShards      = nodeMetrics.Gauge("stele_transaction_shards", "Partitions of __transaction_state loaded by this broker.", "")
+	metricShardsOut      = nodeMetrics.Gauge("stele_coordinator_shards_unavailable", "Coordinator partitions led by this broker that are loading or have failed, by topic and state.", "kafka.server:type=group-coordinator-metrics num-partitions")
 	metricShardQueue     = nodeMetrics.Gauge("stele_coordinator_queued_events", "Requests that wait for their coordinator shard, by topic.", "kafka.server:type=group-coordinator-metrics event-queue-size")
 	metricShardLoads     = nodeMetrics.Counter("stele_coordinator_loads_total", "Coordinator shards that were loaded, by topic.", "")
-	metricShardLoadTime  = nodeMetrics.Counter("stele_coordinator_load_seconds_total", "Time that those loads took.", "kafka.server:type=group-coordinator-metrics partition-load-time-avg")
+	metricShardLoadTime  = nodeMetrics.Counter("stele_coordinator_load_seconds_total", "Seconds spent loading coordinator shards, by topic.", "kafka.server:type=group-coordinator-metrics partition-load-time-avg")
 	metricShardBatches   = nodeMetrics.Counter("stele_coordinator_batches_total", "Batches that coordinators appended, by topic.", "kafka.server:type=group-coordinator-metrics batch-flush-rate")
-	metricShardRecords   = nodeMetrics.Counter("stele_coordinator_records_total", "Records in those batches.", "")
+	metricShardRecords   = nodeMetrics.Counter("stele_coordinator_records_total", "Records that coordinators appended, by topic.", "")
 	metricShardFailures  = nodeMetrics.Counter("stele_coordinator_failed_batches_total", "Batches of coordinators that could not be appended, or were not replicated in time, by topic.", "")
-	metricDirOnline      = nodeMetrics.Gauge("stele_log_dir_online", "1 while a log directory works.", "kafka.log:type=LogManager,name=LogDirectoryOffline (the opposite)")
+	metricDirOnline      = nodeMetrics.Gauge("stele_log_dir_online", "1 if the log directory is online.", "kafka.log:type=LogManager,name=LogDirectoryOffline (the opposite)")
 	metricDirBytes       = nodeMetrics.Gauge("stele_log_dir_bytes", "Size of the volume that a log directory is on.", "")
-	metricDirUsable      = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on it.", "")
-	metricDirLevel       = nodeMetrics.Gauge("stele_log_dir_room_level", "How near to full the volume of a log directory is: 0 plenty, 1 filling, 2 soft limit, 3 reserve.", "")
-	metricDirFillRate    = nodeMetrics.Gauge("stele_log_dir_fill_bytes_per_second", "Bytes per second that the volume of a log directory has been losing; negative when it wins some; absent while not known.", "")
-	metricDirLeft        = nodeMetrics.Gauge("stele_log_dir_seconds_to_full", "Forecast of when clients' writes will be refused at that pace; absent when the volume does not fill.", "")
-	metricDirRejected    = nodeMetrics.Counter("stele_log_dir_refused_writes_total", "Batches of clients that were refused because a log directory was down to its reserve.", "")
-	metricDirThrottled   = nodeMetrics.Counter("stele_log_dir_throttle_seconds_total", "Time that producers were told to wait because a log directory was nearly full.", "")
-	metricOpenFiles      = nodeMetrics.Gauge("stele_log_open_files", "Files of segments that are open (log.max.open.files).", "")
-	metricFilesOpened    = nodeMetrics.Counter("stele_log_files_opened_total", "Files of segments that were opened; a high rate says that log.max.open.files is too low for what is used at once.", "")
+	metricDirUsable      = nodeMetrics.Gauge("stele_log_dir_usable_bytes", "Free bytes on the log directory's volume.", "")
+	metricDirLevel       = nodeMetrics.Gauge("stele_log_dir_room_level", "Disk space level of the log directory: 0 plenty, 1 filling, 2 soft limit, 3 reserve.", "")
+	metricDirFillRate    = nodeMetrics.Gauge("stele_log_dir_fill_bytes_per_second", "Fill rate of the log directory's volume; negative while space is freed, absent if unknown.", "")
+	metricDirLeft        = nodeMetrics.Gauge("stele_log_dir_seconds_to_full", "Estimated seconds until client writes are rejected; absent if the volume is not filling.", "")
+	metricDirRejected    = nodeMetrics.Counter("stele_log_dir_refused_writes_total", "Client batches rejected because free disk space reached the reserve.", "")
+	metricDirThrottled   = nodeMetrics.Counter("stele_log_dir_throttle_seconds_total", "Throttle time imposed on producers because the log directory was nearly full.", "")
+	metricOpenFiles      = nodeMetrics.Gauge("stele_log_open_files", "Open segment files, limited by log.max.open.files.", "")
+	metricFilesOpened    = nodeMetrics.Counter("stele_log_files_opened_total", "Segment files opened; a high rate means that log.max.open.files is too low.", "")
 	metricLogBytes       = nodeMetrics.Gauge("stele_log_bytes", "Bytes of all segments in a log directory.", "kafka.log:type=Log,name=Size, summed up")
-	metricCleanerPasses  = nodeMetrics.Counter("stele_cleaner_passes_total", "Logs that were compacted.", "kafka.log:type=LogCleaner,name=cleaner-recopy-percent and the like")
-	metricCleanerBytes   = nodeMetrics.Counter("stele_cleaner_bytes_total", "Bytes of segments before and after.", "")
-	metricCleanerDirty   = nodeMetrics.Gauge("stele_cleaner_max_dirty_ratio", "The largest share of a compacted log that was not compacted, when the cleaner last looked.", "kafka.log:type=LogCleanerManager,name=max-dirty-percent")
-	metricUncleanable    = nodeMetrics.Gauge("stele_log_uncleanable", "1 for a partition whose compaction has stopped, since the bytes at the offset cannot be read. The others go on; the next start tries again.", "kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
+	metricCleanerPasses  = nodeMetrics.Counter("stele_cleaner_passes_total", "Completed log compactions.", "kafka.log:type=LogCleaner,name=cleaner-recopy-percent and the like")
+	metricCleanerBytes   = nodeMetrics.Counter("stele_cleaner_bytes_total", "Segment bytes before and after compaction.", "")
+	metricCleanerDirty   = nodeMetrics.Gauge("stele_cleaner_max_dirty_ratio", "Highest dirty ratio of any compacted log at the cleaner's last check.", "kafka.log:type=LogCleanerManager,name=max-dirty-percent")
+	metricUncleanable    = nodeMetrics.Gauge("stele_log_uncleanable", "1 for a partition whose compaction stopped at an unreadable offset; it is retried after a restart.", "kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
 	metricUncleanBytes   = nodeMetrics.Gauge("stele_log_uncleanable_bytes", "Bytes of partitions whose compaction has stopped.", "kafka.log:type=LogCleanerManager,name=uncleanable-bytes")
-	metricTopicsShown    = nodeMetrics.Gauge("stele_topics_shown", "Topics that have series of their own, at most metrics.max.topics.", "")
+	metricTopicsShown    = nodeMetrics.Gauge("stele_topics_shown", "Topics with per-topic series, at most metrics.max.topics.", "")
 
 	metricTopicRecordsIn      = nodeMetrics.Counter("stele_topic_records_in_total", "stele_records_in_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec,topic=")
 	metricTopicBytesIn        = nodeMetrics.Counter("stele_topic_bytes_in_total", "stele_bytes_in_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=BytesInPerSec,topic=")
@@ -165,7 +165,7 @@ var (
 	metricTopicFetchesFailed  = nodeMetrics.Counter("stele_topic_fetch_failures_total", "stele_fetch_failures_total of one topic.", "kafka.server:type=BrokerTopicMetrics,name=FailedFetchRequestsPerSec,topic=")
 )
 
-// partitionCatalog lists what /metrics/partitions tells.
+// partitionCatalog is the catalog of /metrics/partitions.
 var partitionCatalog telemetry.Catalog
 
 var (
@@ -174,9 +174,9 @@ var (
 	metricPartitionMark     = partitionCatalog.Gauge("stele_partition_high_watermark", "Offset below which consumers may read.", "")
 	metricPartitionBytes    = partitionCatalog.Gauge("stele_partition_bytes", "Bytes of all segments.", "kafka.log:type=Log,name=Size")
 	metricPartitionSegments = partitionCatalog.Gauge("stele_partition_segments", "Segments.", "kafka.log:type=Log,name=NumLogSegments")
-	metricPartitionEpoch    = partitionCatalog.Gauge("stele_partition_leader_epoch", "Leader epoch that this broker knows, -1 none.", "")
-	metricPartitionLeader   = partitionCatalog.Gauge("stele_partition_leader", "1 where this broker leads.", "")
-	metricPartitionISR      = partitionCatalog.Gauge("stele_partition_in_sync_replicas", "Replicas in sync; told by the leader.", "kafka.cluster:type=Partition,name=InSyncReplicasCount")
+	metricPartitionEpoch    = partitionCatalog.Gauge("stele_partition_leader_epoch", "Leader epoch known to this broker; -1 if none.", "")
+	metricPartitionLeader   = partitionCatalog.Gauge("stele_partition_leader", "1 if this broker is the leader.", "")
+	metricPartitionISR      = partitionCatalog.Gauge("stele_partition_in_sync_replicas", "ISR size. Reported by the leader.", "kafka.cluster:type=Partition,name=InSyncReplicasCount")
 )
 
 // Metrics describes every Stele metric that a node exports, including the per-partition ones.
@@ -184,7 +184,7 @@ func Metrics() []telemetry.Metric {
 	return slices.Concat(network.Metrics(), server.SessionMetrics(), nodeMetrics.Metrics(), partitionCatalog.Metrics())
 }
 
-// collect gives the numbers of everything but the listeners.
+// collect reports all node metrics except those of the network layer.
 func (n *Node) collect(s telemetry.Sink) {
 	byKind, lost := n.ledger.Counts()
 	for kind, count := range byKind {
@@ -236,7 +236,7 @@ func (n *Node) collect(s telemetry.Sink) {
 	}
 }
 
-// collectCluster gives what the controller knows of the whole cluster.
+// collectCluster reports the active controller's cluster-wide counts.
 func collectCluster(s telemetry.Sink, img *metadata.Image) {
 	partitions, leaderless, notPreferred := 0, 0, 0
 	for _, topic := range img.Topics().All() {
@@ -277,7 +277,7 @@ func collectReplicas(s telemetry.Sink, st replica.Stats) {
 	s.Value(metricLateTxns, float64(st.LateTxns))
 }
 
-// collectTraffic gives what went through all topics, and through those that have series of their own.
+// collectTraffic reports total and per-topic traffic.
 func (n *Node) collectTraffic(s telemetry.Sink) {
 	all := n.replicas.Traffic()
 	s.Value(metricRecordsIn, float64(all.RecordsIn))
@@ -321,7 +321,7 @@ func (n *Node) collectCleaner(s telemetry.Sink) {
 	}
 }
 
-// collectTimeout bounds how long a look at the metrics waits for busy group shards.
+// collectTimeout bounds how long a scrape waits for busy group shards.
 const collectTimeout = time.Second
 
 func (n *Node) collectGroups(s telemetry.Sink) {
@@ -403,8 +403,8 @@ func (n *Node) collectDirs(s telemetry.Sink) {
 	}
 }
 
-// partitionMetrics answers /metrics/partitions?topic=NAME: the numbers of each partition of one topic here. They are
-// not part of /metrics, which must stay small on a broker with many partitions.
+// partitionMetrics serves /metrics/partitions?topic=NAME. Per-partition series are kept out of /metrics so that its
+// size does not grow with the partition count.
 func (n *Node) partitionMetrics(w http.ResponseWriter, r *http.Request) {
 	topic := r.URL.Query().Get("topic")
 	if topic == "" {
@@ -412,7 +412,7 @@ func (n *Node) partitionMetrics(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if !n.running.Load() || n.broker == nil {
-		http.Error(w, "this node hosts no partitions, or does not do so yet", http.StatusServiceUnavailable)
+		http.Error(w, "this node is not a broker, or is still starting", http.StatusServiceUnavailable)
 		return
 	}
 	described := n.replicas.DescribeTopic(topic)

@@ -28,8 +28,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Node is one running `stele serve`: it connects the parts and owns their order of
-// starting and stopping, nothing else.
+// Node is a running broker, controller or both. It connects the components and orders their startup and shutdown.
 type Node struct {
 	config *config.Broker
 	fs     vfs.FS
@@ -39,13 +38,13 @@ type Node struct {
 
 	dialers          dialers
 	plan             *directoryPlan
-	takeover         *takeover // nil: the directories are ours already
+	takeover         *takeover // nil unless Apache Kafka last used the directories
 	incarnation      kafka.UUID
-	standalone       bool           // the operator says that this controller founds its quorum alone
-	newLevel         metadata.Level // metadata.version of a cluster that this node begins alone
+	standalone       bool           // see FormatOptions.Standalone
+	newLevel         metadata.Level // metadata.version of a newly formatted cluster
 	server           *network.Server
 	controllerAPI    *server.ControllerAPI
-	peers            *quorum.Mesh // to the other controllers; nil without that role
+	peers            *quorum.Mesh // nil without the controller role
 	brokerAPI        *server.BrokerAPI
 	host             *quorum.Host
 	dirs             *log.Dirs
@@ -57,17 +56,17 @@ type Node struct {
 	failed           chan error
 	events           replica.Events
 	ledger           *ledger.Ledger
-	stopLedgerWriter func() // writes the ledger's last events to its topic; nil while none are written
+	stopLedgerWriter func() // flushes and stops the event writer; nil if none runs
 	closers          []func()
-	// image is where ApiVersions, which is answered before anything else is there, finds the cluster's features;
-	// nil before there are any.
+	// image supplies the finalized features to ApiVersions, which is served during startup. It is nil until a role has
+	// started.
 	image atomic.Pointer[func() *metadata.Image]
 
 	http      *telemetry.Endpoint
 	readiness *telemetry.Readiness
-	running   atomic.Bool // all parts above are there for good
+	running   atomic.Bool // set once all components are assigned
 
-	joined        chan struct{} // closed when the node first has its vote; at once if it is no controller
+	joined        chan struct{} // closed when the node first becomes a voter; immediately on a broker-only node
 	repairsLogged []string      // by warnOfTooFewReplicas
 }
 
@@ -131,9 +130,11 @@ func (n *Node) start(ctx context.Context) (err error) {
 	return nil
 }
 
-// onStop notes what undoes the step just taken; unwind runs them backwards.
+// onStop registers the cleanup for a startup step. Kill runs the cleanups in reverse order.
 func (n *Node) onStop(f func()) { n.closers = append(n.closers, f) }
 
+// Kill closes all components in reverse order of startup, without a controlled shutdown. It still flushes the logs; to
+// simulate a crash, disconnect Options.FS and the network first.
 func (n *Node) Kill() {
 	for i := len(n.closers) - 1; i >= 0; i-- {
 		n.closers[i]()
@@ -141,7 +142,7 @@ func (n *Node) Kill() {
 	n.closers = nil
 }
 
-// listen binds every listener. Requests that come before their part is there wait.
+// listen binds every listener. Requests wait until the role that handles them is ready.
 func (n *Node) listen() error {
 	opts := network.Options{
 		Logger: n.logger, ClusterID: n.plan.ClusterID, NodeID: n.id, Features: n.features, Authorizer: n.opts.Authorizer,
@@ -189,7 +190,7 @@ func (n *Node) listen() error {
 		drain, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		if err := n.server.Shutdown(drain); err != nil {
-			n.logger.Warn("connections were cut off", "cause", err)
+			n.logger.Warn("shutdown timed out; closing active connections", "cause", err)
 		}
 	})
 	return nil
@@ -220,7 +221,7 @@ func (n *Node) openDirectories() error {
 	n.dirs = dirs
 	n.plan.Exclude(dirs.Offline())
 	n.onStop(func() {
-		// A node that did not get as far as to register has changed nothing: the last clean stop is still that.
+		// If the broker never registered, the previous clean shutdown epoch remains valid.
 		if err := dirs.Close(context.Background(), n.cleanBrokerEpoch()); err != nil {
 			n.logger.Warn("log directories were not closed cleanly", "cause", err)
 		}
@@ -237,12 +238,12 @@ func (n *Node) openDirectories() error {
 		return err
 	}
 	if fresh {
-		n.logger.Info("formatted", "cluster", n.plan.ClusterID, "node", n.id, "metadata_dir", n.plan.MetadataDir)
+		n.logger.Info("formatted data directories", "cluster", n.plan.ClusterID, "node", n.id, "metadataDir", n.plan.MetadataDir)
 	}
 	return nil
 }
 
-// cleanBrokerEpoch is the broker epoch of the last run if that was stopped cleanly, else -1.
+// cleanBrokerEpoch returns the previous run's broker epoch if it shut down cleanly, and otherwise -1.
 func (n *Node) cleanBrokerEpoch() int64 {
 	if epoch, ok := n.dirs.CleanBrokerEpoch(); ok {
 		return epoch
@@ -263,7 +264,7 @@ func (n *Node) bound(l config.Listener) config.Listener {
 	return l
 }
 
-// ownBroker is the id of the broker in this process, -1 for none.
+// ownBroker returns the node ID if the node has the broker role, and otherwise -1.
 func (n *Node) ownBroker() int32 {
 	if n.config.HasRole("broker") {
 		return n.id
@@ -278,7 +279,7 @@ func (n *Node) fail(err error) {
 	}
 }
 
-// features are what ApiVersions shows.
+// features returns the supported and finalized features for ApiVersions.
 func (n *Node) features() network.Features {
 	var shown network.Features
 	for _, f := range metadata.SupportedFeatures() {
@@ -304,7 +305,8 @@ func (n *Node) features() network.Features {
 	return shown
 }
 
-// Ready waits until clients may come, then lets them through.
+// Ready waits until the broker is unfenced, then starts serving client requests. A controller-only node waits for a
+// quorum leader. Call it once; after an error the node must still be stopped.
 func (n *Node) Ready(ctx context.Context) error {
 	if n.broker == nil {
 		if err := n.host.WaitLed(ctx); err != nil {
@@ -330,17 +332,16 @@ func (n *Node) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Stop hands leaderships over, which needs the quorum, then takes everything down:
-// what began last ends first. Clients that still ask meanwhile are told to look
-// elsewhere; their connections end last.
+// Stop performs a controlled shutdown, if enabled, and then closes all components. Client connections stay open until
+// the replicas have closed, so that clients are redirected to the new leaders.
 func (n *Node) Stop() {
-	n.readiness.NotMet(readyStarted, "is over: the node is stopping")
+	n.readiness.NotMet(readyStarted, "the node is stopping")
 	if n.stopLedgerWriter != nil {
 		n.stopLedgerWriter() // while the topic still has a leader
 	}
 	if n.broker != nil && n.config.Bool("controlled.shutdown.enable") {
 		if err := n.broker.ControlledShutdown(context.Background()); err != nil {
-			n.logger.Warn("stopping without the controller's consent", "cause", err)
+			n.logger.Warn("controlled shutdown failed; stopping anyway", "cause", err)
 		}
 	}
 	n.Kill()
@@ -348,8 +349,8 @@ func (n *Node) Stop() {
 
 func (n *Node) replicaEvents() *replica.Events { return &n.events }
 
-// directoryOffline is told by the log directories, directoryFailed by the replicas:
-// either way the partitions in it stop, and the controller is told.
+// directoryOffline is called when log.Dirs takes a directory offline. The replica manager stops its partitions and then
+// calls directoryFailed.
 func (n *Node) directoryOffline(dir string, cause error) {
 	if n.replicas != nil {
 		n.replicas.DirectoryOffline(dir, cause)
@@ -374,16 +375,15 @@ func (n *Node) directoryFailed(dir string, cause error) {
 	}
 }
 
-// writeTimeout is how long a client may take nothing of an answer: 30 seconds, or less where a connection may not be
-// idle for as long.
+// writeTimeout returns how long a response write may stall: 30 seconds, or the idle timeout if that is shorter.
 func writeTimeout(idle time.Duration) time.Duration {
 	if idle <= 0 {
-		return 0 // the server's own
+		return 0 // use the server's default
 	}
 	return min(idle, 30*time.Second)
 }
 
-// zeroAsDisabled turns a configured zero into "none": parts take zero for their default.
+// zeroAsDisabled maps a configured 0 to -1, because component options treat 0 as their default.
 func zeroAsDisabled[T int | time.Duration](n T) T {
 	if n == 0 {
 		return -1
@@ -391,7 +391,7 @@ func zeroAsDisabled[T int | time.Duration](n T) T {
 	return n
 }
 
-// Wait returns the error after which the process would end, or, when ctx ends first, nil.
+// Wait blocks until the node fails and returns the cause, or returns nil when ctx is done. It does not stop the node.
 func (n *Node) Wait(ctx context.Context) error {
 	var failed <-chan error
 	if n.broker != nil {

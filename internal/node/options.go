@@ -30,9 +30,9 @@ type Options struct {
 	Listen func(network, address string) (net.Listener, error)
 	Dial   wire.DialFunc    // to controllers and to other brokers
 	Now    func() time.Time // the clock of replicas, coordinators and the controller; nil: time.Now
-	// Leader may stand between a follower and the broker with that id, from which it copies.
+	// Leader wraps the endpoint through which followers fetch from broker id.
 	Leader func(id int32, l replica.Leader) replica.Leader
-	// Follow hears what followers make of their leaders' answers; see replica.Options.
+	// Follow is called after a follower processes a fetch response.
 	Follow func(replica.FollowEvent)
 }
 

@@ -23,9 +23,9 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// While a node recovers its logs after an unclean stop /readyz says no, how far that is in percent of the bytes, and how many
-// logs; then yes. Standing still is the disk's doing, and holds up nobody who asks.
-func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
+// During log recovery, /readyz fails and reports the progress in bytes and logs, even while the disk is stalled.
+// Afterwards it succeeds.
+func TestReadyzReportsRecoveryProgress(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n, err := startFor(t.Context(), dir, "offsets.topic.num.partitions=1")
@@ -38,7 +38,7 @@ func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
 		produceTo(t, client, topic, 200)
 	}
 	n.Stop()
-	// As a killed process leaves it: no word of a clean stop, nothing known to be on disk.
+	// Simulate a crash: no clean shutdown marker and no recovery points.
 	for _, name := range []string{log.CleanShutdownName, log.RecoveryPointCheckpoint} {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			t.Fatal(err)
@@ -91,7 +91,7 @@ func TestReadyzTellsHowFarARecoveryIs(t *testing.T) {
 		if code == http.StatusOK {
 			t.Fatalf("ready in the middle of a recovery: %s", body)
 		}
-		// All but one of the logs are through, or about to be: a third of the bytes or more.
+		// Wait until all logs but the stalled one are loaded.
 		if strings.Contains(body, "recovering logs: ") && strings.Contains(body, "2 of 3 logs loaded") && !strings.Contains(body, "100%") && strings.Contains(body, "left") {
 			break
 		}

@@ -57,12 +57,12 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 	}
 }
 
-// logListeners says what each listener tells clients, and tries whether that is true from
-// here: an advertised address that cannot be reached is the commonest trouble there is.
+// logListeners logs the bound and advertised addresses, and records an event for each advertised address that is
+// unreachable from this node.
 func (n *Node) logListeners() {
 	for _, endpoint := range n.advertised() {
 		addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "clients_are_told", addr)
+		n.logger.Info("listener", "name", endpoint.Name, "bound", fmt.Sprint(n.server.Addr(endpoint.Name)), "advertised", addr)
 		conn, err := net.DialTimeout("tcp", addr, time.Second)
 		if err != nil {
 			ledger.Record(n.logger, ledger.Entry{
@@ -81,8 +81,8 @@ func (n *Node) logListeners() {
 	}
 }
 
-// warnOfOverriddenSettings names the settings that the node was started with and that have no effect, because the cluster
-// holds another value. A cluster holds min.insync.replicas from its first start on (KIP-966), without anybody setting it.
+// warnOfOverriddenSettings logs the static settings that a cluster-wide dynamic value overrides. min.insync.replicas
+// gets such a value automatically at the cluster's first start (KIP-966).
 func (n *Node) warnOfOverriddenSettings() {
 	if n.broker == nil {
 		return
@@ -93,7 +93,7 @@ func (n *Node) warnOfOverriddenSettings() {
 	}
 	for name, value := range cluster.All() {
 		if given, ok := n.config.Given(name); ok && given != value {
-			n.logger.Warn("setting has no effect: the cluster-wide value goes before it", "name", name, "change_it_with", "stele config set --all-brokers "+name+"=VALUE")
+			n.logger.Warn("static setting is overridden by a cluster-wide value", "name", name, "fix", "stele config set --all-brokers "+name+"=VALUE")
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A cluster keeps the min.insync.replicas of its first start; a later start with another value is told so.
+// A cluster keeps the min.insync.replicas of its first start. A restart with another static value logs a warning.
 func TestOverriddenSettingIsWarnedOf(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

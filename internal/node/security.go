@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// checkSecurityProtocols refuses a configuration that asks for protection which this version does not give: a node
-// that came up all the same would let anybody in where its owner believes it guarded.
+// checkSecurityProtocols rejects TLS and SASL listeners, which are not implemented. Serving them as plaintext would
+// expose a node that its operator believes is secured.
 func checkSecurityProtocols(c *config.Broker) error {
 	for _, l := range append(c.ClientListeners(), c.ControllerListeners()...) {
 		protocol, err := c.SecurityProtocol(l.Name)
@@ -16,7 +16,7 @@ func checkSecurityProtocols(c *config.Broker) error {
 			return err
 		}
 		if protocol != config.Plaintext {
-			return fmt.Errorf("listener %s: TLS and SASL are not served by this version: map it to PLAINTEXT in listener.security.protocol.map and guard its port by other means", l.Name)
+			return fmt.Errorf("listener %s: TLS and SASL are not supported by this version: map it to PLAINTEXT in listener.security.protocol.map and restrict access to its port", l.Name)
 		}
 	}
 	return nil

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// securityAuthorization are the APIs of credentials, access rules and tokens, which both kinds of listener serve. Tokens are
-// refused on every listener that does not say who asks, before anybody is asked.
+// securityAuthorization covers the SCRAM, ACL and delegation token APIs on both listener types. Token requests on
+// unauthenticated listeners are rejected before authorization.
 func securityAuthorization() []authorizationCase {
 	alter, describe := []denial{{security.Alter, onCluster}}, []denial{{security.Describe, onCluster}}
 	rejected, noTokens := kerr.ClusterAuthorizationFailed, kerr.DelegationTokenRequestNotAllowed
@@ -68,9 +68,9 @@ func aclRemoval(topic string) *kmsg.DeleteACLsRequest {
 	return req
 }
 
-// Access rules on a node with an authorizer, at either listener: what is made through the one is seen at the other, a bad
-// rule fails alone, a filter that is none ends the connection, and removing says what went.
-func TestM054_access_rules_over_the_wire(t *testing.T) {
+// ACLs created on one listener are visible on the other, an invalid ACL fails alone, an invalid filter closes the
+// connection, and DeleteAcls returns the deleted ACLs.
+func TestM054_acls_over_the_wire(t *testing.T) {
 	t.Parallel()
 	broker, controller := authorizedNode(t, &denyOne{})
 	request := func(conn *wire.Conn, req kmsg.Request) kmsg.Response {

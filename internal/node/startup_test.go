@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// Clients that come while a node starts are told its API versions at any moment of it: the listeners are there
-// before the parts behind them. Meant for the race detector.
+// ApiVersions is served throughout startup, while components are still being created. This test is meant for the race
+// detector.
 func TestClientsDuringStart(t *testing.T) {
 	t.Parallel()
 	addr := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))

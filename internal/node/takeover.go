@@ -22,8 +22,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// takeover is a start on data directories that Apache Kafka ran last: what they hold is looked at as a whole, and
-// either refused with every reason at once and nothing changed, or made this node's.
+// takeover checks and converts data directories last used by Apache Kafka. All checks run before anything is modified,
+// and all problems are reported together.
 type takeover struct {
 	fs      vfs.FS
 	dirs    []string // log directories, and the metadata directory
@@ -33,14 +33,14 @@ type takeover struct {
 
 	log   *quorum.KafkaLog
 	clean bool
-	// problems are why this version cannot go on with what is there, kept what it keeps without serving it.
+	// problems block the takeover. kept lists data that is preserved but not supported.
 	problems, kept []string
-	// what internal topics hold that is kept
+	// IDs of share and streams groups
 	otherGroups map[string]bool
 	unlock      func()
 }
 
-// TakeoverError refuses directories that Apache Kafka ran last. Nothing in them was changed.
+// TakeoverError lists why Apache Kafka's directories cannot be taken over. They were not modified.
 type TakeoverError struct {
 	Dir      string
 	Problems []string
@@ -50,8 +50,8 @@ func (e *TakeoverError) Error() string {
 	return fmt.Sprintf("data directory %s was run by Apache Kafka and cannot be taken over (nothing was changed): %s", e.Dir, strings.Join(e.Problems, "; "))
 }
 
-// checkTakeover looks whether the metadata directory is Apache Kafka's, and if so at all that is there. It is nil where
-// nothing is to be taken over. The directories stay locked until release.
+// checkTakeover runs the takeover checks if Apache Kafka last used the metadata directory. It returns nil if no
+// conversion is needed; otherwise the directories stay locked until release.
 func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 	if n.plan.FormatsQuorum() {
 		return nil, nil
@@ -80,12 +80,12 @@ func (n *Node) checkTakeover(ctx context.Context) (_ *takeover, err error) {
 			t.release()
 		}
 	}()
-	// Again, now that nobody else writes.
+	// Inspect again under the lock.
 	if t.log, err = quorum.InspectKafka(n.fs, n.plan.MetadataDir, n.id); err != nil {
 		return nil, err
 	}
 	if t.log == nil {
-		return nil, fmt.Errorf("data directory %s changed while it was looked at: start again", n.plan.MetadataDir)
+		return nil, fmt.Errorf("data directory %s changed during inspection: start again", n.plan.MetadataDir)
 	}
 	if !n.config.HasRole("broker") {
 		t.problem("this node is configured without the role broker: only a node that is broker and controller is taken over")
@@ -144,7 +144,7 @@ func (n *Node) checkBrokerTakeover() error {
 	}
 	t.noteUnsupportedMetadata(found.Image)
 	for _, what := range t.kept {
-		n.logger.Warn("kept, and not served by this version", "what", what)
+		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)
 	}
 	return vfs.WriteFileAtomic(n.fs, marker, []byte(checked))
 }
@@ -155,7 +155,7 @@ func (t *takeover) checkNotTiered(img *metadata.Image, topic string) {
 	}
 }
 
-// lock keeps Kafka and others out. A lock file that was not there goes again with release.
+// lock locks all directories. release removes the lock files that it had to create.
 func (t *takeover) lock() error {
 	var held []func()
 	t.unlock = func() {
@@ -234,8 +234,7 @@ func (t *takeover) check(ctx context.Context) error {
 	return nil
 }
 
-// checkMetadataNotLost makes sure that a metadata log without a record is of a cluster that never was: where there are
-// partitions, it was lost.
+// checkMetadataNotLost records a problem if the metadata log is empty although partitions exist.
 func (t *takeover) checkMetadataNotLost() error {
 	if t.log.EndOffset > 0 {
 		return nil
@@ -247,7 +246,7 @@ func (t *takeover) checkMetadataNotLost() error {
 		}
 		for _, entry := range entries {
 			if tp, ok := log.ParsePartitionDir(entry.Name()); ok && entry.IsDir() && tp.Topic != kafka.MetadataTopic {
-				t.problem("the metadata log is empty, but there are partitions, such as %s: it was lost, put it back from a copy", filepath.Join(dir, entry.Name()))
+				t.problem("the metadata log is empty, but there are partitions, such as %s: restore it from a backup", filepath.Join(dir, entry.Name()))
 				return nil
 			}
 		}
@@ -255,7 +254,7 @@ func (t *takeover) checkMetadataNotLost() error {
 	return nil
 }
 
-// noteUnsupportedMetadata lists what of the metadata is kept and not served.
+// noteUnsupportedMetadata records the metadata that is preserved but not supported.
 func (t *takeover) noteUnsupportedMetadata(img *metadata.Image) {
 	var features []string
 	for name, level := range img.Features().All() {
@@ -278,7 +277,7 @@ func (t *takeover) noteUnsupportedMetadata(img *metadata.Image) {
 	}
 }
 
-// partition looks at one partition on disk.
+// partition checks that a partition's replica is present on this node.
 func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error {
 	name := fmt.Sprintf("%s-%d", topic.Name, p.ID)
 	if !slices.Contains(p.Replicas, t.self.NodeID) {
@@ -286,7 +285,7 @@ func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error
 		return nil
 	}
 	if id, ok := p.Directory(t.self.NodeID); ok && !id.Reserved() && t.ids[id] == "" {
-		t.problem("partition %s lies in the directory with id %s, which is none of log.dirs", name, id)
+		t.problem("partition %s is assigned to the directory with id %s, which is not in log.dirs", name, id)
 		return nil
 	}
 	dir := ""
@@ -299,9 +298,9 @@ func (t *takeover) partition(topic *metadata.Topic, p *metadata.Partition) error
 		}
 	}
 	if dir == "" {
-		// Kafka makes it when it hears of the partition, so an unclean stop may come before.
+		// After a crash, Kafka may not have created the directory yet.
 		if t.clean {
-			t.problem("partition %s has no directory %s in any of log.dirs: put it back, it would come up empty", name, name)
+			t.problem("partition %s has no directory %s in any of log.dirs: restore it, or the partition would start empty", name, name)
 		}
 		return nil
 	}
@@ -319,7 +318,7 @@ func (t *takeover) contents(topic, name, dir string) error {
 	return nil
 }
 
-// latestValues is the newest value of each key in a compacted partition that is wanted; removed keys are not in it.
+// latestValues returns the latest value of each wanted key in a compacted partition, omitting deleted keys.
 func (t *takeover) latestValues(name, dir string, wanted func(key []byte) bool) (map[string][]byte, error) {
 	values := map[string][]byte{}
 	torn, err := log.ScanPartition(t.fs, dir, func(b record.Batch) error {
@@ -346,13 +345,13 @@ func (t *takeover) latestValues(name, dir string, wanted func(key []byte) bool) 
 	return values, err
 }
 
-// Types of keys in __consumer_offsets that stand for a member of a group of a kind that is not served.
+// memberKeys maps the __consumer_offsets key types of unsupported group members to the group type.
 var memberKeys = map[int16]string{10: "share", 19: "streams"}
 
-// servedGroupKey says whether a key is of classic groups, of offsets, or of groups of the consumer protocol.
+// servedGroupKey reports whether a key type belongs to offsets, classic groups or KIP-848 groups.
 func servedGroupKey(typ int16) bool { return typ <= 8 || typ == 16 }
 
-// groups looks for groups in use that are of a kind which is not served.
+// groups records a problem for each share or streams group that has members.
 func (t *takeover) groups(name, dir string) error {
 	values, err := t.latestValues(name, dir, func(key []byte) bool {
 		typ, _, ok := groupKey(key)
@@ -375,7 +374,7 @@ func (t *takeover) groups(name, dir string) error {
 	return nil
 }
 
-// groupKey is the type and the group in a key of __consumer_offsets.
+// groupKey parses the type and group ID of a __consumer_offsets key.
 func groupKey(key []byte) (typ int16, group string, ok bool) {
 	if len(key) < 4 {
 		return 0, "", false
@@ -387,7 +386,7 @@ func groupKey(key []byte) (typ int16, group string, ok bool) {
 	return int16(binary.BigEndian.Uint16(key)), string(key[4 : 4+n]), true
 }
 
-// transactions looks for transactions that were not ended.
+// transactions records a problem for each transaction state record that cannot be decoded.
 func (t *takeover) transactions(name, dir string) error {
 	values, err := t.latestValues(name, dir, func([]byte) bool { return true })
 	if err != nil {
@@ -408,7 +407,7 @@ func (t *takeover) transactions(name, dir string) error {
 	return nil
 }
 
-// takeOver makes the directories this node's. Locks are held until then, and the clean-shutdown marker is still there.
+// takeOver converts the checked metadata directory and releases the locks. The clean shutdown marker is left in place.
 func (n *Node) takeOver() error {
 	t := n.takeover
 	if t == nil {
@@ -419,20 +418,20 @@ func (n *Node) takeOver() error {
 	for _, topic := range img.Topics().All() {
 		partitions += topic.NumPartitions()
 	}
-	n.logger.Info("taking over the data directory of an Apache Kafka node: its files stay, a snapshot of the metadata and this quorum's raft-state are put beside its metadata log",
-		"metadata_dir", n.plan.MetadataDir, "cluster", n.plan.ClusterID, "node", n.id, "metadata_version", img.MetadataVersion().String(), "end_offset", t.log.EndOffset, "epoch", t.log.Epoch,
-		"topics", img.Topics().Len(), "partitions", partitions, "clean_stop", t.clean, "returned", t.log.Returned)
+	n.logger.Info("taking over the data directory of an Apache Kafka node: adding a metadata snapshot and raft-state",
+		"metadataDir", n.plan.MetadataDir, "cluster", n.plan.ClusterID, "node", n.id, "metadataVersion", img.MetadataVersion().String(), "endOffset", t.log.EndOffset, "epoch", t.log.Epoch,
+		"topics", img.Topics().Len(), "partitions", partitions, "cleanStop", t.clean, "returned", t.log.Returned)
 	if t.log.Torn != "" {
-		n.logger.Warn("the metadata log ends in bytes that were never acknowledged, and are cut", "metadata_dir", n.plan.MetadataDir, "cause", t.log.Torn)
+		n.logger.Warn("truncating an incomplete write at the end of the metadata log", "metadataDir", n.plan.MetadataDir, "cause", t.log.Torn)
 	}
 	started := time.Now()
 	voter := quorum.Voter{VoterID: n.id, VoterDirectoryID: t.self.DirectoryID, Endpoints: n.controllerEndpoints(), KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	if err := quorum.TakeOver(n.fs, t.log, t.self, voter); err != nil {
 		return fmt.Errorf("data directory %s could not be taken over and is still Apache Kafka's: %w", n.plan.MetadataDir, err)
 	}
-	n.logger.Info("taken over", "metadata_dir", n.plan.MetadataDir, "kept_aside", quorum.KeptQuorumState, "took", time.Since(started).Round(time.Millisecond).String())
+	n.logger.Info("taken over", "metadataDir", n.plan.MetadataDir, "backup", quorum.KeptQuorumState, "took", time.Since(started).Round(time.Millisecond).String())
 	for _, what := range t.kept {
-		n.logger.Warn("kept, and not served by this version", "what", what)
+		n.logger.Warn("preserving Kafka data that this version does not support", "data", what)
 	}
 	t.release()
 	return nil

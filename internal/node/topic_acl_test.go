@@ -10,8 +10,9 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-func TestM048_rights_on_topics(t *testing.T) {
-	// Whoever may not describe a topic learns neither its name by its id nor whether a name exists: 29. What may not be created or grown is 29 too, and spoils nothing beside it.
+func TestM048_topic_authorization(t *testing.T) {
+	// Without Describe permission, a client gets TOPIC_AUTHORIZATION_FAILED and learns neither a topic's name nor
+	// whether it exists. A denied creation or partition increase does not affect other topics in the request.
 	t.Parallel()
 	d := &denyOne{}
 	broker, _ := authorizedNode(t, d)

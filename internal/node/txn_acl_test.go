@@ -8,8 +8,9 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-func TestT015_T038_transactions_and_rights(t *testing.T) {
-	// AddPartitionsToTxn v4 and up without ClusterAction is 31 and adds nothing; DescribeTransactions leaves out topics that may not be described.
+func TestT015_T038_transaction_authorization(t *testing.T) {
+	// AddPartitionsToTxn v4+ without ClusterAction returns CLUSTER_AUTHORIZATION_FAILED and adds nothing;
+	// DescribeTransactions omits topics without Describe permission.
 	t.Parallel()
 	d := &denyOne{}
 	conn, _ := authorizedNode(t, d)

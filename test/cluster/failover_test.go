@@ -21,8 +21,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// A partition whose only replica is on a broker that stops is shown without a leader, with LEADER_NOT_AVAILABLE and an epoch
-// above the old one; when the broker is back it leads again, in the epoch after that.
+// A partition whose only replica stops has LEADER_NOT_AVAILABLE and a higher leader epoch; when the broker returns, it
+// leads in the next epoch.
 func TestE015_only_replica_away(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -58,8 +58,8 @@ func TestE015_only_replica_away(t *testing.T) {
 	}
 }
 
-// AddRaftVoter and RemoveRaftVoter at three controllers: the rows with their codes, at the active controller, at another one
-// and through a broker; DescribeQuorum names voters with directories and places, observers, and how far each has come.
+// AddRaftVoter and RemoveRaftVoter return Kafka's error codes on the active controller, on a standby and through a
+// broker; DescribeQuorum lists voters and observers with directories, endpoints and offsets.
 func TestM056_voters(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -131,7 +131,8 @@ func TestM056_voters(t *testing.T) {
 			t.Errorf("%s, at a controller that does not lead: code %d", c.what, got)
 		}
 	}
-	// M-057: an Envelope to a controller that is not active is 41 outside, so that the broker looks for the one that is.
+	// M-057: a standby controller returns NOT_CONTROLLER on the Envelope itself, so that the broker looks for the
+	// active one.
 	id := "test"
 	envelope := kmsg.NewPtrEnvelopeRequest()
 	wrapped := kmsg.NewPtrCreateTopicsRequest()
@@ -159,8 +160,8 @@ func voterCode(resp kmsg.Response) int16 {
 	return -2
 }
 
-// Three controllers and two brokers apart from them: the active controller goes away. The brokers stay running and are not
-// fenced, records are produced on, heartbeats reach the next controller, which does what it is asked.
+// When the active one of three dedicated controllers stops, the brokers stay unfenced, produce requests succeed, and
+// the next controller serves heartbeats and admin requests.
 func TestM025_active_controller_goes_away(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -196,8 +197,7 @@ func TestM025_active_controller_goes_away(t *testing.T) {
 	produce()
 	since := time.Now()
 	next := tr.leader()
-	// A heartbeat that a controller answers moves what it knows of the broker's offset: here by a topic that the brokers must
-	// have applied, made by the next controller.
+	// Heartbeats report the broker's metadata offset. Advance it with a topic created by the new controller.
 	stele("topic", "create", "after", "--partitions", "4", "--replication-factor", "2")
 	t.Logf("the next controller had made a topic after %v", time.Since(since))
 	produce()
@@ -221,7 +221,7 @@ func TestM025_active_controller_goes_away(t *testing.T) {
 	}
 }
 
-// silent accepts connections and never answers: a broker that hangs, as clients see it.
+// silent simulates a hung broker: it accepts connections and never responds.
 func silent(t *testing.T) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -231,9 +231,9 @@ func silent(t *testing.T) string {
 	return l.Addr().String()
 }
 
-// With one of three brokers hanging, topics and cluster are described all the same: what it alone could say is missing, and it
-// is named. Without a majority of the controllers the same holds of the quorum, and those that do not answer are named.
-func TestDescribedThoughOneHangs(t *testing.T) {
+// With one of three brokers hung, the describe commands return partial results and name that broker. Without a
+// controller majority, they name the unreachable controllers.
+func TestDescribeToleratesHungBroker(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.separateRoles = true
@@ -263,11 +263,11 @@ func TestDescribedThoughOneHangs(t *testing.T) {
 	}
 	testutil.Until(t, "the topic is there", func() bool { return strings.Contains(stele(0, "topic", "list").out, "t ") })
 	described := stele(1, "topic", "describe", "t").out
-	if !strings.Contains(described, "its leader, broker 12, does not answer") || strings.Count(described, "does not answer") != 1 {
+	if !strings.Contains(described, "its leader, broker 12, does not respond") || strings.Count(described, "does not respond") != 1 {
 		t.Errorf("topic describe:\n%s", described)
 	}
 	r := stele(1, "cluster", "describe")
-	if !strings.Contains(r.err, "log directories of broker 12: no answer within 3s") || strings.Count(r.err, "no answer") != 1 || strings.Count(r.out, "voter") != 2 || !strings.Contains(r.out, "topics 1, partitions 2") {
+	if !strings.Contains(r.err, "log directories of broker 12: no response within 3s") || strings.Count(r.err, "no response") != 1 || strings.Count(r.out, "voter") != 2 || !strings.Contains(r.out, "topics 1, partitions 2") {
 		t.Errorf("cluster describe:\n%s\n%s", r.out, r.err)
 	}
 	tr.stop(1)
@@ -277,7 +277,7 @@ func TestDescribedThoughOneHangs(t *testing.T) {
 	}
 }
 
-// The last of three nodes has no controller, and still tells what it saw.
+// The last running node of three serves its events without a controller.
 func TestEventsWithoutAQuorum(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)

@@ -1,4 +1,3 @@
-// Package cluster tests clusters of in-process nodes through the command line and the Kafka protocol.
 package cluster
 
 import (
@@ -22,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// result is what became of one command.
+// result is the exit status and output of a command.
 type result struct {
 	status   int
 	out, err string
@@ -52,7 +51,7 @@ type cluster struct {
 	dir   string
 	ports map[int]int // of controller listeners
 	nodes map[int]*node.Node
-	// separateRoles: nodes 1 to 3 are controllers only, those from 11 on brokers only.
+	// separateRoles makes nodes 1 to 3 controllers only, and nodes from 11 up brokers only.
 	separateRoles bool
 }
 
@@ -105,7 +104,7 @@ func (tr *cluster) try(ctx context.Context, i int, w *bytes.Buffer, set ...strin
 	return nil
 }
 
-// start starts the nodes named, all at a time.
+// start starts the given nodes concurrently.
 func (tr *cluster) start(ids ...int) {
 	tr.t.Helper()
 	tr.startWith(nil, ids...)
@@ -139,7 +138,7 @@ func (tr *cluster) stop(i int) {
 	delete(tr.nodes, i)
 }
 
-// awaitFenced waits until no broker that runs sends clients to one that was stopped.
+// awaitFenced waits until every running broker sees broker id as fenced.
 func (tr *cluster) awaitFenced(id int32) {
 	tr.t.Helper()
 	for i, n := range tr.nodes {
@@ -173,7 +172,7 @@ func (tr *cluster) ok(args ...string) string {
 	return r.out
 }
 
-// leader is the node that is the active controller.
+// leader waits for an active controller and returns its node ID.
 func (tr *cluster) leader() int {
 	tr.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)

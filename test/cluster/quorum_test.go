@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// Three nodes that are started with the same list of voters form one cluster by themselves; it goes on without its
-// active controller, remembers everything, and all three agree when that one is back.
+// Three nodes with the same voter list form a cluster, survive the loss of the active controller, and keep their
+// metadata across restarts.
 func TestThreeNodesFormOneCluster(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -50,8 +50,8 @@ func TestThreeNodesFormOneCluster(t *testing.T) {
 	}
 }
 
-// A topic of three replicas goes on without any one of them: what was acknowledged is there, and who comes back catches up
-// and is in sync again.
+// A topic with three replicas loses no acknowledged record when each node stops in turn, and restarted nodes rejoin the
+// ISR.
 func TestThreeNodesReplicate(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -92,7 +92,7 @@ func TestThreeNodesReplicate(t *testing.T) {
 	}
 }
 
-// Every controller is in the metadata log with its listeners, whoever is active.
+// Every controller registers in the metadata log, including standbys.
 func TestControllersRegisterWithTheActiveOne(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -150,8 +150,8 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 		}
 	}
 	fails("DUPLICATE_VOTER", "cluster", "voters", "add", controller)
-	fails("is no voter", "cluster", "voters", "remove", "7")
-	fails("is no voter", "cluster", "voters", "remove", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
+	fails("is not a voter", "cluster", "voters", "remove", "7")
+	fails("is not a voter", "cluster", "voters", "remove", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
 	tr.ok("cluster", "voters", "remove", "3")
 	if now := voters(); len(now) != 2 {
 		t.Fatalf("after the removal: %v", now)
@@ -161,7 +161,7 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 	if len(now) != 3 || now["3"] == old {
 		t.Fatalf("after it was added: %v, before %s", now, old)
 	}
-	// Two of three are enough, and the new one is needed for that.
+	// The majority now depends on the new voter.
 	first := 1
 	if tr.leader() == 3 {
 		first = 2
@@ -179,8 +179,8 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 	}
 }
 
-// With controller.quorum.bootstrap.servers alone (KIP-853) one controller founds the quorum. The others found none of their
-// own: they wait, are added, and carry on without the founder.
+// With only controller.quorum.bootstrap.servers (KIP-853), one controller bootstraps the quorum. The others wait to be
+// added, and then survive its loss.
 func TestDynamicQuorum(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -220,9 +220,9 @@ func TestDynamicQuorum(t *testing.T) {
 	}
 }
 
-// A controller that founded a quorum of its own under the same cluster id is not added: its log is another. Emptied as the
-// refusal says, it is.
-func TestFounderOfAnotherQuorumIsRefused(t *testing.T) {
+// A controller that bootstrapped a separate quorum with the same cluster ID cannot be added until its directory is
+// emptied.
+func TestVoterOfAnotherQuorumIsRejected(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	addr := func(i int) string { return fmt.Sprintf("127.0.0.1:%d", tr.ports[i]) }
@@ -248,7 +248,7 @@ func TestFounderOfAnotherQuorumIsRefused(t *testing.T) {
 }
 
 // A controller on the copy of a running voter's disk does not start.
-func TestCopiedVoterIsRefused(t *testing.T) {
+func TestCopiedVoterIsRejected(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.start(1, 2, 3)
@@ -264,8 +264,8 @@ func TestCopiedVoterIsRefused(t *testing.T) {
 	}
 }
 
-// A voter whose state alone is gone, and whose directory has the id it had, makes no vote up.
-func TestVoterWithoutItsStateIsRefused(t *testing.T) {
+// A voter that lost its Raft state but kept its directory ID fails to start.
+func TestVoterWithoutItsStateIsRejected(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.start(1, 2, 3)
@@ -280,7 +280,7 @@ func TestVoterWithoutItsStateIsRefused(t *testing.T) {
 	}
 }
 
-// Several voters need to know that they belong together, and each must be among them.
+// A multi-voter quorum requires cluster.id, and each controller must be in the voter list.
 func TestQuorumSettingsThatCannotWork(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -297,7 +297,7 @@ func TestQuorumSettingsThatCannotWork(t *testing.T) {
 	}
 }
 
-// A controller that has no vote, its disk being an emptied one, says in /readyz what it waits for and what to do.
+// A controller that lost its vote with its disk reports the cause and the remedy in /readyz.
 func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)

@@ -52,7 +52,7 @@ func (m *movingTopic) write(size int) {
 	m.written++
 }
 
-// underLoad runs work while records are written, and then reads them all: each once, in its place.
+// underLoad runs work while producing, then checks that each record is stored once and in order.
 func (m *movingTopic) underLoad(work func()) {
 	func() {
 		var writer sync.WaitGroup
@@ -97,8 +97,8 @@ func (m *movingTopic) rejected(words string, args ...string) {
 	check(m.t, runAt(m.bootstrap(), "", append([]string{"partition"}, args...)...), 1, args, words)
 }
 
-// awaitPlaces waits until every running broker has the replicas that a plan leads to, on disk too, and no throttle is left.
-func (m *movingTopic) awaitPlaces(plan admin.Plan) {
+// awaitAssignment waits until every running broker has the plan's replicas, also on disk, and no throttle remains.
+func (m *movingTopic) awaitAssignment(plan admin.Plan) {
 	m.t.Helper()
 	testutil.Until(m.t, "replicas are where they belong", func() bool {
 		for id, n := range m.nodes {
@@ -155,24 +155,24 @@ func TestReassignUnderLoad(t *testing.T) {
 		}
 		m.awaitStandstill(plan.Partitions[0])
 		m.view("reassign", "cancel", path)
-		m.awaitPlaces(plan.Reversed())
+		m.awaitAssignment(plan.Reversed())
 
 		began := time.Now()
 		m.view("reassign", "execute", path, "--throttle", "800kB")
-		if took := time.Since(began); took < 1400*time.Millisecond { // a second's worth passes at once
+		if took := time.Since(began); took < 1400*time.Millisecond { // the throttle allows a one-second burst
 			t.Errorf("2 MB were copied in %v at 800 kB/s", took)
 		}
-		m.awaitPlaces(plan)
+		m.awaitAssignment(plan)
 		m.view("reassign", "verify", path)
 
 		m.view("reassign", "undo", path, "--no-wait")
 		m.view("reassign", "pause", path)
 		m.view("throttle", "off", "--execute")
-		m.awaitPlaces(plan.Reversed())
+		m.awaitAssignment(plan.Reversed())
 	})
 }
 
-// awaitStandstill waits until a new replica has not grown for longer than any pause of a throttle that lets something pass.
+// awaitStandstill waits until a new replica has not grown for longer than a non-zero throttle could delay it.
 func (m *movingTopic) awaitStandstill(move admin.Move) {
 	size, since := int64(-1), time.Now()
 	testutil.Until(m.t, "copying stands still", func() bool {
@@ -184,8 +184,8 @@ func (m *movingTopic) awaitStandstill(move admin.Move) {
 	})
 }
 
-// A file of Kafka's tool, another replication factor, balance, and the drain of a broker that is down, while a producer
-// writes; a plan that others have overtaken is refused.
+// Under load, plans from a Kafka reassignment file, a new replication factor, balancing and draining a stopped broker
+// all complete. An outdated plan is rejected.
 func TestReassignGoals(t *testing.T) {
 	t.Parallel()
 	m := newMovingTopic(t)
@@ -193,7 +193,7 @@ func TestReassignGoals(t *testing.T) {
 		t.Helper()
 		path, plan, v := m.plan(args...)
 		m.view("reassign", "execute", path)
-		m.awaitPlaces(plan)
+		m.awaitAssignment(plan)
 		return v
 	}
 	kafkas := filepath.Join(t.TempDir(), "kafka.json")

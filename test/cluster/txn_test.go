@@ -22,13 +22,13 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// replicatedTransactions are settings of three nodes that survive the loss of one without being asked first.
+// replicatedTransactions are settings with which three nodes tolerate the abrupt loss of one.
 var replicatedTransactions = []string{
 	"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
 	"transaction.state.log.min.isr=2", "controlled.shutdown.enable=false", "group.initial.rebalance.delay.ms=0",
 }
 
-// addrs are the client listeners of the nodes that run.
+// addrs returns the client addresses of the running nodes.
 func (tr *cluster) addrs() []string {
 	var all []string
 	for _, n := range tr.nodes {
@@ -47,7 +47,7 @@ func (tr *cluster) adm(t *testing.T) *kadm.Client {
 	return kadm.NewClient(cl)
 }
 
-// create makes a topic, once the cluster has as many brokers as it needs.
+// create creates a topic, retrying until enough brokers have registered.
 func create(ctx context.Context, t *testing.T, adm *kadm.Client, topic string, partitions int32, replicas int16) {
 	t.Helper()
 	for {
@@ -61,7 +61,7 @@ func create(ctx context.Context, t *testing.T, adm *kadm.Client, topic string, p
 	}
 }
 
-// coordinatorNode is the node that coordinates a transactional id.
+// coordinatorNode returns the coordinator of a transactional ID.
 func coordinatorNode(ctx context.Context, t *testing.T, adm *kadm.Client, id string) int {
 	t.Helper()
 	for {
@@ -104,8 +104,8 @@ func (tr *cluster) startAll(set []string) (again func(i int)) {
 }
 
 func TestT027_T028_T029_coordinator_lost(t *testing.T) {
-	// Producers of both versions go on with their transactions while each node is lost and comes back in turn, the coordinator
-	// first: what was committed is there once, what was aborted is not, and nothing stays open.
+	// Producers of both transaction versions continue while each node restarts in turn, the coordinator first:
+	// committed records appear once, aborted ones never, and no transaction stays open.
 	t.Parallel()
 	tr := newCluster(t)
 	again := tr.startAll(replicatedTransactions)
@@ -121,7 +121,7 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 	for who, opts := range [][]kgo.Opt{nil, {kgo.MaxVersions(kversion.V3_5_0())}} {
 		opts = append(opts, kgo.SeedBrokers(tr.addrs()...), kgo.TransactionalID(fmt.Sprint("loop-", who)), kgo.DefaultProduceTopic("t"), kgo.MetadataMinAge(20*time.Millisecond))
 		i := 0
-		// produce is one producer's life: until a transaction has ended after stop, or to its first error.
+		// produce runs one producer until its first error, or until a transaction ends after stop.
 		produce := func() error {
 			cl, err := kgo.NewClient(opts...)
 			if err != nil {
@@ -151,8 +151,8 @@ func TestT027_T028_T029_coordinator_lost(t *testing.T) {
 				}
 			}
 		}
-		// franz-go gives up when it dials a dead node twice in a row, or when the coordinator it remembers has left the list of
-		// brokers. Its successor ends what was open. No broker has a reason to refuse either for good.
+		// franz-go gives up after dialing a dead node twice, or when its cached coordinator leaves the broker list. The
+		// next producer aborts the open transaction. Brokers must not return a fatal error to either.
 		producers.Go(func() {
 			for err := produce(); err != nil && ctx.Err() == nil; err = produce() {
 				if refusal, ok := errors.AsType[*kerr.Error](err); ok && !refusal.Retriable {
@@ -247,9 +247,9 @@ func readCommitted(ctx context.Context, t *testing.T, addrs []string, topic stri
 }
 
 func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
-	// The leader of a partition is away when its transaction ends: the end is answered, and completed when the leader is back;
-	// until then the first batch of the next transaction is 51.
-	// While the coordinator is away, a first batch is answered 19 (12 below), and taken when it is back.
+	// EndTxn succeeds while a partition's leader is down and completes when it returns; until then the next transaction
+	// gets CONCURRENT_TRANSACTIONS. While the coordinator is down, a first batch gets NOT_ENOUGH_REPLICAS (below
+	// Produce v12), and succeeds afterwards.
 	t.Parallel()
 	tr := newCluster(t)
 	again := tr.startAll([]string{"transaction.state.log.num.partitions=1", "transaction.state.log.replication.factor=1", "controlled.shutdown.enable=false"})
@@ -258,8 +258,8 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	adm := tr.adm(t)
 	create(ctx, t, adm, "t", 3, 1)
 	home := coordinatorNode(ctx, t, adm, "tx")
-	leaders := map[int]int32{} // node: a partition
-	for len(leaders) != 3 {    // every node knows of the topic soon
+	leaders := map[int]int32{} // one partition per leader
+	for len(leaders) != 3 {    // wait for the topic's metadata to propagate
 		details, err := adm.ListTopics(ctx, "t")
 		if err != nil {
 			t.Fatalf("leaders %v: %v", leaders, err)

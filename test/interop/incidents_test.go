@@ -83,7 +83,7 @@ func TestIncident_unclean_election(t *testing.T) {
 func TestIncident_epochless_commit_and_truncation(t *testing.T) {
 	s := incident(t, 3, 1)
 	s.loseWhatWasRead(s.application(s.jvm(), "billing", "orders", commitsBare))
-	s.keep("i", s.says(explainBilling, "the commit has no leader epoch, and the log was cut below it", "never reads the new records 90 to 119"))
+	s.keep("i", s.says(explainBilling, "the commit has no leader epoch, and the log was truncated below it", "never reads the new records 90 to 119"))
 }
 
 func TestIncident_topic_recreated(t *testing.T) {

@@ -74,7 +74,7 @@ func TestKAFKA19902(t *testing.T) {
 	says("group explain java-epochs", "the log differs from 900 on")
 	says("group explain java-bare", "whose log ended at 900", "auto.offset.reset")
 	restart(last, consumer.CauseTruncated, 200, 900, 900, 900)
-	says("group explain java-bare", "1 unchecked", "client java-bare-1 at 127.0.0.1 asked for offset 1000 when the log was [200, 940)")
+	says("group explain java-bare", "1 unchecked", "client java-bare-1 at 127.0.0.1 requested offset 1000 when the log was [200, 940)")
 	says("events --group java-bare --kind out-of-range", "offset 1000 is beyond the log end")
 	says("partition history orders 0", "[200, 900)", "[900, 940)", "UNCLEAN")
 	s.keep("KAFKA-19902", told...)

@@ -141,7 +141,7 @@ func TestDevelopersCluster(t *testing.T) {
 	d.tell("start 2")
 	d.until("node 2: started")
 	d.tell("start 2")
-	d.until("runs already")
+	d.until("is already running")
 	d.tell("pause 7")
 	d.until("no node 7")
 	d.tell("dance")

@@ -29,18 +29,18 @@ type Node interface {
 // AtMost limits the version at which req is sent.
 func AtMost(req kmsg.Request, version int16) kmsg.Request { return atMost{req, version} }
 
-// Until waits for a condition, for as long as a machine may be busy with other things.
+// Until polls met, and fails the test if it is still false after 30 seconds.
 func Until(t *testing.T, what string, met func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(30 * time.Second); !met(); {
 		if time.Now().After(deadline) {
-			t.Fatalf("not after half a minute: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 		<-time.After(5 * time.Millisecond)
 	}
 }
 
-// Request sends one request to a listener of a node, in its newest version or the one that it has been given.
+// Request sends one request to a listener over a new connection, at the highest version that req allows.
 func Request[T kmsg.Response](t *testing.T, n Node, listener string, req kmsg.Request) T {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -57,7 +57,6 @@ func Request[T kmsg.Response](t *testing.T, n Node, listener string, req kmsg.Re
 	return resp.(T)
 }
 
-// atMost names topics by name: the versions that do.
 type atMost struct {
 	kmsg.Request
 	max int16
@@ -76,7 +75,7 @@ func Client(t *testing.T, n Node) *kgo.Client {
 	return cl
 }
 
-// LockedBuffer may be written by several goroutines.
+// LockedBuffer is a buffer that is safe for concurrent use.
 type LockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -94,7 +93,7 @@ func (l *LockedBuffer) String() string {
 	return l.b.String()
 }
 
-// FreePort is a port that no other test's listener or connection takes while its node is down.
+// FreePort returns a port that stays reserved for this test while its node is down.
 func FreePort(t *testing.T) int {
 	port, err := reference.FreePort()
 	if err != nil {

@@ -8,27 +8,26 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// progress is how far a consumer has come in each partition, and with --stop-at-end when it is done. It belongs to the
-// goroutine that polls.
+// progress tracks the offset range to consume in each partition. Only the polling goroutine uses it.
 type progress struct {
 	bounded bool
 	limits  map[kafka.TopicPartition]limit
-	joined  bool // in a group: this member was told what it has
+	joined  bool // an assignment has been received
 }
 
-// limit is where reading begins when nothing is committed, and where it ends.
+// limit is the offset range [first, end) to consume. first applies only without a committed offset.
 type limit struct{ first, end int64 }
 
 func newProgress(bounded bool) *progress {
 	return &progress{bounded: bounded, limits: map[kafka.TopicPartition]limit{}}
 }
 
-// bounds notes a partition's limits as found before the start.
+// bounds records a partition's offset range.
 func (p *progress) bounds(at kafka.TopicPartition, first, end int64) {
 	p.limits[at] = limit{first, end}
 }
 
-// begin assigns the partitions that have something to read, with exact offsets, to a consumer without a group.
+// begin assigns the partitions to a consumer without a group, and seeks to their first offsets.
 func (p *progress) begin(c *consumer.Consumer) error {
 	var chosen []consumer.TopicPartition
 	for at, l := range p.limits {
@@ -49,15 +48,15 @@ func (p *progress) begin(c *consumer.Consumer) error {
 	return nil
 }
 
-// assigned is the group's callback.
+// assigned is the consumer's OnAssigned callback.
 func (p *progress) assigned(context.Context, []consumer.TopicPartition) { p.joined = true }
 
-// wants says whether a record is to be printed.
+// wants reports whether a record is within the range to print.
 func (p *progress) wants(r *consumer.Record) bool {
 	return !p.bounded || r.Offset < p.limits[kafka.TopicPartition(r.TopicPartition())].end
 }
 
-// done says whether all that this consumer has was read to its end. Positions that are being looked up are not.
+// done reports whether --stop-at-end is set and every assigned partition has a known position at or past its end.
 func (p *progress) done(ctx context.Context, c *consumer.Consumer) bool {
 	if !p.bounded || !p.joined {
 		return false

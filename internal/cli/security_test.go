@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A node that is asked for protection which it cannot give does not start: it would be open to everybody.
-func TestUnservedProtectionIsRefused(t *testing.T) {
+// A node configured with TLS, SASL or an authorizer fails to start instead of running unsecured.
+func TestUnsupportedSecurityIsRejected(t *testing.T) {
 	t.Parallel()
 	for name, settings := range map[string][]string{
 		"SASL_SSL":   {"listeners=SASL_SSL://127.0.0.1:0,CONTROLLER://127.0.0.1:0"},

@@ -12,8 +12,7 @@ import (
 	"github.com/stelelog/stele/test/testutil"
 )
 
-// A consumer that stops at the end also does so where the last records below it are of an aborted transaction whose marker
-// lies above the end, since another transaction is open from there on.
+// --stop-at-end terminates when the last records below the last stable offset are aborted and their marker is above it.
 func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	t.Parallel()
 	n, err := startFor(t.Context(), t.TempDir(), "offsets.topic.num.partitions=1", "transaction.partition.verification.enable=false")

@@ -1,6 +1,6 @@
 //go:build race
 
-package cli
+package node
 
 // underRace is set where the race detector makes allocations larger than they are.
 const underRace = true

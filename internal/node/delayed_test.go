@@ -25,8 +25,7 @@ func dialNode(t *testing.T, addr string) *wire.Conn {
 	return c
 }
 
-// joinRequest is the first join of a member of a client that is old enough to be let in by it, with a subscription
-// of size bytes.
+// joinRequest returns a JoinGroup with a subscription of size bytes, at a version that needs no member ID.
 func joinRequest(group string, size int) *kmsg.JoinGroupRequest {
 	req := kmsg.NewPtrJoinGroupRequest()
 	req.Version, req.Group, req.ProtocolType = 3, group, "consumer"
@@ -37,7 +36,7 @@ func joinRequest(group string, size int) *kmsg.JoinGroupRequest {
 	return req
 }
 
-// startWithGroups starts a node whose coordinator is there.
+// startWithGroups starts a node and waits for its group coordinator.
 func startWithGroups(t *testing.T, set ...string) *Node {
 	t.Helper()
 	n, err := startFor(t.Context(), t.TempDir(), append([]string{"offsets.topic.num.partitions=1"}, set...)...)
@@ -59,17 +58,16 @@ func startWithGroups(t *testing.T, set ...string) *Node {
 	return n
 }
 
-// Requests that wait, for records or for the other members of a group, do not keep others out: a group whose joins
-// would not all fit into the memory for requests at once still forms, and with thousands of fetches parked a large
-// request is served.
-func TestParkedRequestsKeepNobodyOut(t *testing.T) {
+// Delayed requests do not starve others of request memory: a group forms although its joins exceed the budget, and a
+// large request is served while thousands of fetches wait.
+func TestDelayedRequestsDoNotStarveOthers(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=3000", "queued.max.request.bytes=8388608")
 	addr := n.Addr("PLAINTEXT").String()
 	const members = 40
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	sizes := map[int]int{} // members that a leader was told of, and how many were told of none
+	sizes := map[int]int{} // the leader's response lists all members, the others none
 	for range members {
 		c := dialNode(t, addr)
 		wg.Go(func() {
