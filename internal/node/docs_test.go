@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/test/differential"
 )
 
-var update = flag.Bool("update", false, "write the generated pages of docs/ anew")
+var update = flag.Bool("update", false, "regenerate the generated pages of docs/")
 
 // The generated pages of docs/ match the tables in the code. `go test ./internal/node -run TestDocs -update`
 // regenerates them.
@@ -38,7 +38,7 @@ func TestDocs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if string(have) != page {
-			t.Errorf("docs/%s is not what the tables say: go test ./internal/node -run TestDocs -update", name)
+			t.Errorf("docs/%s is stale; run: go test ./internal/node -run TestDocs -update", name)
 		}
 	}
 }
@@ -47,14 +47,14 @@ func metricsPage() string {
 	var b strings.Builder
 	b.WriteString(`# Metrics
 
-Generated from the tables in the code; ` + "`go test ./internal/node -run TestDocs -update`" + ` writes it anew.
+Generated from the tables in the code; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
-` + "`http.listen`" + ` (default ` + "`127.0.0.1:9644`" + `) answers ` + "`/metrics`" + ` in Prometheus's text format: the numbers below, those of the Go runtime (` + "`go_`" + `) and of the process (` + "`process_`" + `). The last column names the MBean of Apache Kafka that tells the same, to help with moving dashboards and alerts over. Kafka's ` + "`...PerSec`" + ` are counters here: take ` + "`rate(...[1m])`" + `; its percentiles come from ` + "`histogram_quantile`" + ` over the buckets.
+` + "`http.listen`" + ` (default ` + "`127.0.0.1:9644`" + `) serves ` + "`/metrics`" + ` in Prometheus's text format: the metrics below, those of the Go runtime (` + "`go_`" + `) and of the process (` + "`process_`" + `). The last column names the equivalent Apache Kafka MBean, for migrating dashboards and alerts. Kafka's ` + "`...PerSec`" + ` are counters here: take ` + "`rate(...[1m])`" + `; its percentiles come from ` + "`histogram_quantile`" + ` over the buckets.
 
-The number of series does not grow with partitions: what concerns single partitions is asked for by topic, at ` + "`/metrics/partitions?topic=NAME`" + `, and at most ` + "`metrics.max.topics`" + ` topics have series of their own. A topic gets them with its first traffic, the busiest first, and keeps them until it is deleted.
+The number of series does not grow with partitions: per-partition metrics are served separately, at ` + "`/metrics/partitions?topic=NAME`" + `, and at most ` + "`metrics.max.topics`" + ` topics have series of their own. A topic gets them with its first traffic, the busiest first, and keeps them until it is deleted.
 `)
 	table := func(title string, metrics []telemetry.Metric) {
-		fmt.Fprintf(&b, "\n## %s\n\n| metric | kind | says | Kafka |\n| --- | --- | --- | --- |\n", title)
+		fmt.Fprintf(&b, "\n## %s\n\n| metric | kind | description | Kafka |\n| --- | --- | --- | --- |\n", title)
 		for _, m := range metrics {
 			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", code(m.Name), m.Kind, cell(m.Help), code(m.Kafka))
 		}
@@ -97,17 +97,17 @@ func configurationPage() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration
 
-Generated from the table that parses the settings; ` + "`go test ./internal/node -run TestDocs -update`" + ` writes it anew.
+Generated from the table that parses the settings; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
-Names, types and defaults are Apache Kafka's. A setting is looked for in this order: ` + "`--set name=value`" + `, the environment (` + "`STELE_`" + ` and the name in upper case with ` + "`_`" + ` for ` + "`.`" + `), the file of ` + "`--config`" + `, ` + "`--data-dir`" + ` (for ` + "`log.dirs`" + ` alone), the default. *Read-only* settings need a restart; *per-broker* and *cluster-wide* ones are changed with ` + "`stele config set --broker ID`" + ` or ` + "`--all-brokers`" + `. Names that are not known are kept, with a warning.
+Names, types and defaults are Apache Kafka's. Sources in order of precedence: ` + "`--set name=value`" + `, the environment (` + "`STELE_`" + ` and the name in upper case with ` + "`_`" + ` for ` + "`.`" + `), the file of ` + "`--config`" + `, ` + "`--data-dir`" + ` (for ` + "`log.dirs`" + ` alone), the default. *Read-only* settings need a restart; *per-broker* and *cluster-wide* ones are changed with ` + "`stele config set --broker ID`" + ` or ` + "`--all-brokers`" + `. Names that are not known are kept, with a warning.
 
 `)
 	section := func(title, lead string, defs []*config.Def, scope bool, want func(*config.Def) bool) {
 		fmt.Fprintf(&b, "## %s\n\n%s\n\n", title, lead)
 		if scope {
-			b.WriteString("| name | type | default | range | changes | what it does |\n| --- | --- | --- | --- | --- | --- |\n")
+			b.WriteString("| name | type | default | range | changes | description |\n| --- | --- | --- | --- | --- | --- |\n")
 		} else {
-			b.WriteString("| name | type | default | range | what it does |\n| --- | --- | --- | --- | --- |\n")
+			b.WriteString("| name | type | default | range | description |\n| --- | --- | --- | --- | --- |\n")
 		}
 		for _, d := range defs {
 			if d.Internal || !want(d) {
@@ -132,7 +132,7 @@ Names, types and defaults are Apache Kafka's. A setting is looked for in this or
 		b.WriteByte('\n')
 	}
 	works := func(d *config.Def) bool { return d.Support.Level == config.Effective }
-	section("Node", "What a node itself uses.", config.BrokerDefs(), true, works)
+	section("Node", "Broker and controller settings.", config.BrokerDefs(), true, works)
 	section("Topic", "Set with `stele topic create --config`, `stele topic alter --config` or `stele config set --topic`.", config.TopicDefs(), false, works)
 	section("Group", "Settings of one consumer group.", config.GroupDefs(), false, works)
 	b.WriteString(providersSection)
@@ -196,9 +196,9 @@ func compatibilityPage() string {
 	var b strings.Builder
 	b.WriteString(`# Compatibility
 
-Generated from the protocol table and the handlers that a node registers; ` + "`go test ./internal/node -run TestDocs -update`" + ` writes it anew.
+Generated from the protocol table and the handlers that a node registers; ` + "`go test ./internal/node -run TestDocs -update`" + ` regenerates it.
 
-Kafka's column is what Apache Kafka 4.4.0 advertises. An API that is missing here is not advertised either, so that clients choose another way or say clearly what they lack.
+Kafka's column is what Apache Kafka 4.4.0 advertises. Stele does not advertise unsupported APIs, so clients fall back or report a clear error.
 
 | key | API | Kafka 4.4 | clients | controllers |
 | --- | --- | --- | --- | --- |
@@ -231,7 +231,7 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. An API that is missing her
 		}
 		fmt.Fprintf(&b, "| %d | %s | %s | %s | %s |\n", api.Key, api.Name, kafka, clients, controllers)
 	}
-	fmt.Fprintf(&b, "\nOf the %d APIs that Kafka serves to clients, %d are served and %d are not yet. Produce is advertised from version 0, as Kafka does, and served from 3. What is marked never is the consensus of Kafka's controllers; Stele's agree by raft ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n", count, count-missing, missing)
+	fmt.Fprintf(&b, "\nOf the %d APIs that Kafka serves to clients, %d are served and %d are not yet. Produce is advertised from version 0, as Kafka does, and served from 3. APIs marked never belong to KRaft; Stele's controllers use their own Raft transport ([differences](differences.md)).\n\n## Features\n\n| feature | levels | level of a new cluster |\n| --- | --- | --- |\n", count, count-missing, missing)
 	for _, f := range metadata.SupportedFeatures() {
 		fmt.Fprintf(&b, "| `%s` | %d-%d | %d |\n", f.Name, f.Min, f.Max, f.Default)
 	}
@@ -246,7 +246,7 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. An API that is missing her
 | ` + "`__consumer_offsets`" + ` | Kafka 4.4's records | the same |
 | ` + "`__cluster_metadata`" + ` and its snapshots | Kafka 4.0 to 4.4 | Kafka 4.4's records |
 `)
-	b.WriteString("\n## Accepted differences\n\n`test/differential` sends the same requests, whole, odd and broken, to Apache Kafka 4.4.0 and to Stele, and compares the answers field by field. What may differ stands here, and nothing else; one of these that a run no longer sees fails it, so that none outlives its cause; those marked rare take a request that few runs make.\n\n| | difference | why |\n| --- | --- | --- |\n")
+	b.WriteString("\n## Accepted differences\n\n`test/differential` sends the same valid, unusual and malformed requests to Apache Kafka 4.4.0 and to Stele, and compares the responses field by field. Only the differences below are accepted. A run also fails if a listed difference no longer occurs, unless it is marked rare.\n\n| | difference | why |\n| --- | --- | --- |\n")
 	for _, d := range differential.Accepted {
 		id := d.ID
 		if d.Rare {
