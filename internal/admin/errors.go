@@ -44,12 +44,12 @@ func WrapError(what string, err error, message ...string) error {
 			detail = "" // the broker only repeats the name of its error
 		}
 		if todo := advice[protocol]; todo != "" {
-			return fmt.Errorf("%s: %s%s: %s", what, protocol.Message, detail, todo)
+			return fmt.Errorf("%s: %w%s: %s", what, errorName{protocol}, detail, todo)
 		}
 		if detail != "" {
-			return fmt.Errorf("%s: %s%s", what, protocol.Message, detail) // more specific than the generic description
+			return fmt.Errorf("%s: %w%s", what, errorName{protocol}, detail) // more specific than the generic description
 		}
-		return fmt.Errorf("%s: %s: %s", what, protocol.Message, protocol.Description)
+		return fmt.Errorf("%s: %w: %s", what, errorName{protocol}, protocol.Description)
 	}
 	return fmt.Errorf("%s: %w%s", what, err, detail)
 }
@@ -59,3 +59,9 @@ func IsTopicExists(err error) bool { return errors.Is(err, kerr.TopicAlreadyExis
 
 // IsUnknownTopic reports whether err is UNKNOWN_TOPIC_OR_PARTITION.
 func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }
+
+// errorName prints only the name of a protocol error, and keeps the error visible to errors.Is.
+type errorName struct{ err *kerr.Error }
+
+func (e errorName) Error() string { return e.err.Message }
+func (e errorName) Unwrap() error { return e.err }
