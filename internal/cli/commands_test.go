@@ -102,7 +102,7 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"produce", "x", "--max-line-bytes", "0"}, "use 1 to"},
 		{[]string{"produce", "x", "--partition", "-2"}, "-1 to choose by key"},
 		{[]string{"group", "list", "--state", "Happy"}, "use Empty, PreparingRebalance"},
-		{[]string{"config", "set", "--topic", "x", "retention.ms"}, `"retention.ms" is no setting`},
+		{[]string{"config", "set", "--topic", "x", "retention.ms"}, `"retention.ms" is not a setting`},
 		{[]string{"topic", "list", "--nope"}, "--help"},
 		{[]string{"topic", "create"}, "topic create: TOPIC is missing"},
 		{[]string{"topic", "list", "--output", "xml"}, "table or json"},

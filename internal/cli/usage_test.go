@@ -119,7 +119,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	// An offset clamped to the log end gets that offset's epoch.
-	if r := run(t, "", append(reset, "--execute")...); r.status != 0 || !strings.Contains(r.err, "it was made") || !strings.Contains(r.out, "-     2   0") {
+	if r := run(t, "", append(reset, "--execute")...); r.status != 0 || !strings.Contains(r.err, "it was created") || !strings.Contains(r.out, "-     2   0") {
 		t.Errorf("%+v", r)
 	}
 	if r := run(t, "", reset...); r.status != 0 || r.err != "" {
