@@ -139,7 +139,7 @@ func TestIncident_disk_filling(t *testing.T) {
 	s := incident(t, 1, 1)
 	s.billing().readsOnce(s.write("orders", 0, 100))
 	s.says("config set --broker 1 log.dir.reserve.bytes=1000000000000000")
-	s.keep("c", s.says(explainBilling, "on node 1: log directory is full", "MiB are free"), s.says("events --warnings", "writes are refused", "usableBytes="))
+	s.keep("c", s.says(explainBilling, "on node 1: log directory is full", "MiB are free"), s.says("events --warnings", "rejecting writes", "usableBytes="))
 }
 
 func TestIncident_unreachable_advertised_address(t *testing.T) {
