@@ -19,38 +19,37 @@ const (
 	Dead                = "Dead"
 )
 
-// A classicGroup is the soft state of one classic group.
+// A classicGroup is the in-memory state of one classic group.
 //
-// Invariants: the generation never falls; the leader is a member, or there is none and no members; in
-// Preparing every parked request is a join, in Completing a sync, and in Empty and Stable none is parked.
+// Invariants: the generation never decreases; a group with members has a leader among them. Only JoinGroup requests
+// wait in PreparingRebalance, only SyncGroup requests in CompletingRebalance, and none in other states.
 type classicGroup struct {
 	id           string
 	state        string
-	stateSince   int64  // milliseconds since 1970; -1: unknown
-	protocolType string // "": none
+	stateSince   int64  // Unix ms; -1 if unknown
+	protocolType string // empty for a group with only offsets
 	protocol     *string
 	generation   int32
 	leader       *member
-	members      []*member          // in the order in which they were added
-	byID         map[string]*member // the same; static members also in byInstance
+	members      []*member          // in join order
+	byID         map[string]*member // by member id
 	byInstance   map[string]*member
 	pending      map[string]*pendingMember // by member id
 
-	// While Preparing: the join phase. initial says that the group was Empty before it, and then added
-	// that a member came since the timer was last set, delay what that was set to, and remaining how much
-	// longer it may be put off.
+	// Join phase state. initial is set if the group was Empty. In that case added records a join since the timer was
+	// set, delay is the timer's duration, and remaining limits further extensions.
 	joinTimer        timer
 	initial, added   bool
 	delay, remaining time.Duration
 
-	// While Completing, and Stable until every member has synced.
+	// syncTimer runs from the end of the join phase until every member has synced.
 	syncTimer timer
-	// lastSync is the leader's sync that counts: a second one overwrites the first, and 0 means none yet.
+	// lastSync is the write of the leader's latest SyncGroup, or 0.
 	lastSync WriteID
 
-	rebalance rebalanceStory // while Preparing or Completing
+	rebalance rebalanceTrigger // while Preparing or Completing
 
-	held *shard.Account // what its members take is counted here
+	held *shard.Account // memory accounting
 }
 
 // A member of a classic group.
@@ -64,17 +63,16 @@ type member struct {
 	protocols        []protocol // by preference
 	assignment       []byte
 	session          timer
-	isNew            bool // parked in its first join: the session clock runs for the new-member timeout
+	isNew            bool // waiting in its first join, under NewMemberJoinTimeout
 	synced           bool // has sent SyncGroup in this generation
 	join, sync       ReplyTo
-	joining, syncing bool // join, sync hold a parked request
-	// replacements are the writes, oldest first, by which restarts took this static member over, and whose
-	// outcome is open.
+	joining, syncing bool // a JoinGroup or SyncGroup request is waiting
+	// replacements lists the uncommitted writes of this static member's restarts, oldest first.
 	replacements []WriteID
-	counted      int64 // bytes that are held for it
+	counted      int64 // bytes charged to the memory account
 }
 
-// A pendingMember has been given a member id (MEMBER_ID_REQUIRED) and not yet come back with it.
+// A pendingMember has received MEMBER_ID_REQUIRED and has not rejoined yet (KIP-394).
 type pendingMember struct {
 	id     string
 	expiry timer
@@ -91,7 +89,7 @@ func newClassicGroup(now time.Time, id string, h *shard.Account) *classicGroup {
 	return g
 }
 
-// init makes the group's maps, and gives its two timers their steps.
+// init allocates the group's maps and sets its timer callbacks.
 func (g *classicGroup) init() {
 	g.pending = map[string]*pendingMember{}
 	g.byID, g.byInstance = map[string]*member{}, map[string]*member{}
@@ -99,8 +97,8 @@ func (g *classicGroup) init() {
 	g.syncTimer.fire = func(s *Shard, now time.Time, fx *Effects) { s.syncPhaseEnds(now, g, fx) }
 }
 
-// groupFromRecord makes a group as it was last written: Stable if it has members. Each supports only the
-// protocol that was chosen, since no other was written.
+// groupFromRecord restores a group from its record, as Stable if it has members. Each member supports only the selected
+// protocol, because the record stores no other.
 func groupFromRecord(id string, v *GroupMetadataValue, h *shard.Account) *classicGroup {
 	g := &classicGroup{
 		held:         h,
@@ -139,7 +137,7 @@ func groupFromRecord(id string, v *GroupMetadataValue, h *shard.Account) *classi
 	return g
 }
 
-// record is the group as it is written, with the given assignment of each member.
+// record returns the group's metadata record, with the given assignment for each member.
 func (g *classicGroup) record(assignment func(*member) []byte) *GroupMetadataRecord {
 	v := &GroupMetadataValue{
 		ProtocolType:          g.protocolType,
@@ -171,8 +169,8 @@ func (g *classicGroup) enter(now time.Time, state string) {
 	g.stateSince = now.UnixMilli()
 }
 
-// checkMember finds the member that a request comes from: ErrUnknownMemberID, or ErrFencedInstanceID when
-// its instance id has passed to another member id. Pending members are unknown.
+// checkMember returns the member with the given ids. It returns ErrFencedInstanceID if the instance id belongs to
+// another member, and ErrUnknownMemberID for an unknown or pending member.
 func (g *classicGroup) checkMember(id string, instanceID *string) (*member, error) {
 	if instanceID != nil {
 		switch owner := g.byInstance[*instanceID]; {
@@ -198,7 +196,7 @@ func (g *classicGroup) joiningCount() int {
 	return n
 }
 
-// allJoined says that nobody has to be waited for.
+// allJoined reports whether every member has rejoined and none is pending.
 func (g *classicGroup) allJoined() bool {
 	return len(g.pending) == 0 && g.joiningCount() == len(g.members)
 }
@@ -207,7 +205,7 @@ func (g *classicGroup) allSynced() bool {
 	return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.synced })
 }
 
-// rebalanceTimeout of a group is the longest of its members'.
+// rebalanceTimeout returns the longest rebalance timeout of the members.
 func (g *classicGroup) rebalanceTimeout() time.Duration {
 	var longest time.Duration
 	for _, m := range g.members {
@@ -216,8 +214,7 @@ func (g *classicGroup) rebalanceTimeout() time.Duration {
 	return longest
 }
 
-// supports says whether a member with this protocol type and list could join: one of its protocols must be
-// known to all members.
+// supports reports whether the protocol type matches and all members support one of the protocols.
 func (g *classicGroup) supports(protocolType string, protocols []protocol) bool {
 	if len(g.members) == 0 {
 		return protocolType != "" && len(protocols) > 0
@@ -230,8 +227,8 @@ func (g *classicGroup) allSupport(name string) bool {
 	return !slices.ContainsFunc(g.members, func(m *member) bool { return !m.supports(name) })
 }
 
-// choose is the vote on the protocol: each member for the first of its list that all support. A tie goes to
-// the leader's preference. Nil if they have none in common.
+// choose selects the protocol by vote: each member votes for its first protocol that all support, and the leader breaks
+// ties. It returns nil if there is no common protocol.
 func (g *classicGroup) choose() *string {
 	votes := map[string]int{}
 	most := 0
@@ -272,7 +269,7 @@ func (g *classicGroup) add(m *member) {
 	g.count(m)
 }
 
-// remove takes a member out of the group. Its leadership passes to the member that has been there longest.
+// remove removes a member. If it was the leader, the oldest member becomes the leader.
 func (g *classicGroup) remove(m *member) {
 	g.uncount(m)
 	delete(g.byID, m.id)
@@ -303,7 +300,7 @@ func (g *classicGroup) joinedMembers() []JoinedMember {
 	return joined
 }
 
-// joined is the answer to a join of m in the current generation.
+// joined returns m's JoinGroup response for the current generation.
 func (g *classicGroup) joined(m *member, withMembers bool) *JoinReply {
 	protocolType := g.protocolType
 	r := &JoinReply{
@@ -320,7 +317,7 @@ func (g *classicGroup) joined(m *member, withMembers bool) *JoinReply {
 	return r
 }
 
-// synced is the answer to a sync of m.
+// synced returns m's SyncGroup response.
 func (g *classicGroup) synced(m *member) *SyncReply {
 	protocolType := g.protocolType
 	assignment := m.assignment
@@ -334,7 +331,7 @@ func (m *member) supports(name string) bool {
 	return slices.ContainsFunc(m.protocols, func(p protocol) bool { return p.name == name })
 }
 
-// metadataOf is the member's metadata for a protocol; empty if it has none.
+// metadataOf returns the member's metadata for a protocol, or an empty slice.
 func (m *member) metadataOf(name *string) []byte {
 	if name != nil {
 		for _, p := range m.protocols {
@@ -346,7 +343,7 @@ func (m *member) metadataOf(name *string) []byte {
 	return []byte{}
 }
 
-// sameProtocols says that the list is what the member has, byte for byte and in the same order.
+// sameProtocols reports whether protocols equals the member's list, including order and metadata.
 func (m *member) sameProtocols(protocols []protocol) bool {
 	return slices.EqualFunc(m.protocols, protocols, func(a, b protocol) bool {
 		return a.name == b.name && bytes.Equal(a.metadata, b.metadata)
@@ -355,20 +352,20 @@ func (m *member) sameProtocols(protocols []protocol) bool {
 
 func (m *member) parked() bool { return m.joining || m.syncing }
 
-// parkJoin keeps a join until the join phase ends. An earlier one of the same member, sent again by a client
-// that gave up on it, is told to join anew.
+// parkJoin holds a JoinGroup request until the join phase ends. An earlier request of the same member gets
+// ErrRebalanceInProgress.
 func (m *member) parkJoin(to ReplyTo, fx *Effects) {
-	m.answerJoin(joinError(ErrRebalanceInProgress, m.id), fx)
+	m.replyToJoin(joinError(ErrRebalanceInProgress, m.id), fx)
 	m.join, m.joining = to, true
 }
 
 func (m *member) parkSync(to ReplyTo, fx *Effects) {
-	m.answerSync(syncError(ErrRebalanceInProgress), fx)
+	m.replyToSync(syncError(ErrRebalanceInProgress), fx)
 	m.sync, m.syncing = to, true
 }
 
-// answerJoin answers the member's parked join, if it has one.
-func (m *member) answerJoin(r *JoinReply, fx *Effects) bool {
+// replyToJoin completes the member's waiting JoinGroup request and reports whether there was one.
+func (m *member) replyToJoin(r *JoinReply, fx *Effects) bool {
 	if !m.joining {
 		return false
 	}
@@ -377,8 +374,8 @@ func (m *member) answerJoin(r *JoinReply, fx *Effects) bool {
 	return true
 }
 
-// answerSync answers the member's parked sync, if it has one.
-func (m *member) answerSync(r *SyncReply, fx *Effects) bool {
+// replyToSync completes the member's waiting SyncGroup request and reports whether there was one.
+func (m *member) replyToSync(r *SyncReply, fx *Effects) bool {
 	if !m.syncing {
 		return false
 	}
@@ -387,7 +384,7 @@ func (m *member) answerSync(r *SyncReply, fx *Effects) bool {
 	return true
 }
 
-// protocolsOf copies the list of a request, which may share memory with the request's buffer.
+// protocolsOf copies the request's protocols, which may point into the request buffer.
 func protocolsOf(req *kmsg.JoinGroupRequest) []protocol {
 	protocols := make([]protocol, len(req.Protocols))
 	for i, p := range req.Protocols {

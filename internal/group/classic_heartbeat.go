@@ -6,8 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Heartbeat answers one Heartbeat of a classic member. ErrRebalanceInProgress tells it to join anew, and
-// keeps its session too.
+// Heartbeat handles a classic Heartbeat request. ErrRebalanceInProgress also renews the session.
 func (s *Shard) Heartbeat(now time.Time, to ReplyTo, req *kmsg.HeartbeatRequest) Effects {
 	var fx Effects
 	fx.ReplyAfterCommit(to, &HeartbeatReply{Err: s.heartbeat(now, req)})

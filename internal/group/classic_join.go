@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// A join is one JoinGroup on its way through the checks.
+// A join is a JoinGroup request being processed.
 type join struct {
 	to        ReplyTo
 	client    RequestContext
@@ -17,7 +17,7 @@ type join struct {
 	protocols []protocol
 }
 
-// JoinGroup answers one JoinGroup, at once or, parked, when the join phase ends.
+// JoinGroup handles a JoinGroup request. The reply may come in later effects, when the join phase ends.
 func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req *kmsg.JoinGroupRequest) Effects {
 	var fx Effects
 	if err := s.config.ValidateJoin(req); err != nil {
@@ -40,17 +40,17 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 		}
 		g = newClassicGroup(now, req.Group, s.held)
 	}
-	if !s.hasRoom(g, j) {
-		s.refuseForSize(now, g, j, &fx)
+	if !s.acceptsJoin(g, j) {
+		s.rejectForSize(now, g, j, &fx)
 		return fx
 	}
 	if !g.supports(req.ProtocolType, j.protocols) {
-		// A group that only this request would have made is not made: bad input writes nothing.
+		// An invalid request must not create the group.
 		fx.Reply(to, joinError(ErrInconsistentGroupProtocol, req.MemberID))
 		return fx
 	}
 	if consumers.exists() && (req.MemberID == "" || !made) {
-		// An empty group changes its protocol for whoever comes; again, if it was to before and that was not written.
+		// An empty consumer group converts to classic. This repeats if an earlier conversion was not written.
 		s.deleteConsumer(consumers, &fx)
 	}
 	if req.MemberID != "" {
@@ -64,8 +64,8 @@ func (s *Shard) JoinGroup(now time.Time, to ReplyTo, client RequestContext, req 
 	return fx
 }
 
-// create makes a group durable before anything else of it is written. A simple group already is. When that
-// fails the group is dropped again, unless it has gone on to write more: a retry makes it anew.
+// create registers a group and writes its first record, unless it already exists through its offsets. If the write
+// fails before the first generation, the group is dropped.
 func (s *Shard) create(g *classicGroup, fx *Effects) {
 	s.soft.groups[g.id] = g
 	s.held.Add(g.bytes())
@@ -78,25 +78,25 @@ func (s *Shard) create(g *classicGroup, fx *Effects) {
 			return
 		}
 		for _, m := range g.members {
-			m.answerJoin(joinError(err, ""), fx)
+			m.replyToJoin(joinError(err, ""), fx)
 		}
 		s.forget(g)
 	})
 }
 
-// hasRoom is the check of group.max.size, and of the memory for all groups. While Preparing only members that are awaited count, so that
-// after a restart with a lower limit the last ones to rejoin are refused.
-func (s *Shard) hasRoom(g *classicGroup, j *join) bool {
+// acceptsJoin checks group.max.size and the memory limit. During PreparingRebalance only rejoined members count, so
+// after the limit is lowered the last members to rejoin are rejected.
+func (s *Shard) acceptsJoin(g *classicGroup, j *join) bool {
 	req := j.req
 	known := g.byID[req.MemberID]
 	if known == nil && req.MemberID == "" && req.InstanceID != nil {
-		known = g.byInstance[*req.InstanceID] // a restart: it takes the place that it has
+		known = g.byInstance[*req.InstanceID] // a restarted static member adds no member
 	}
 	counted := int64(0)
 	if known != nil {
 		counted = known.counted
 	}
-	if !s.roomToJoin(counted, j) {
+	if !s.joinFitsMemory(counted, j) {
 		return false
 	}
 	switch g.state {
@@ -109,7 +109,7 @@ func (s *Shard) hasRoom(g *classicGroup, j *join) bool {
 	}
 }
 
-func (s *Shard) refuseForSize(now time.Time, g *classicGroup, j *join, fx *Effects) {
+func (s *Shard) rejectForSize(now time.Time, g *classicGroup, j *join, fx *Effects) {
 	fx.Reply(j.to, joinError(ErrGroupMaxSizeReached, ""))
 	m, p := g.byID[j.req.MemberID], g.pending[j.req.MemberID]
 	switch {
@@ -123,7 +123,7 @@ func (s *Shard) refuseForSize(now time.Time, g *classicGroup, j *join, fx *Effec
 	s.completeIfAllJoined(now, g, fx)
 }
 
-// joinUnknown is a join without a member id: a new member, or a static one that restarts.
+// joinUnknown handles a join without a member id, from a new or restarted static member.
 func (s *Shard) joinUnknown(now time.Time, g *classicGroup, j *join, fx *Effects) {
 	if instance := j.req.InstanceID; instance != nil {
 		id := *instance + "-" + s.config.NewUUID()
@@ -148,12 +148,12 @@ func (s *Shard) joinUnknown(now time.Time, g *classicGroup, j *join, fx *Effects
 	fx.Reply(j.to, reply)
 }
 
-// joinKnown is a join with a member id.
+// joinKnown handles a join with a member id.
 func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) {
 	id := j.req.MemberID
 	if g.pending[id] != nil {
 		if j.req.InstanceID != nil {
-			fx.Reply(j.to, joinError(ErrUnknownServer, "")) // static members are never pending; Kafka names none here
+			fx.Reply(j.to, joinError(ErrUnknownServer, "")) // static members are never pending; as in Kafka
 			return
 		}
 		s.addMember(now, g, id, j, fx)
@@ -172,7 +172,7 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 		m.parkJoin(j.to, fx)
 		s.completeIfAllJoined(now, g, fx)
 	case CompletingRebalance:
-		if same { // it missed the answer
+		if same { // a retry after a lost response
 			fx.Reply(j.to, g.joined(m, m == g.leader))
 			return
 		}
@@ -188,9 +188,9 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 	}
 }
 
-// rejoin begins a rebalance for a member whose join asks for one.
+// rejoin updates an existing member and starts a rebalance.
 func (s *Shard) rejoin(now time.Time, g *classicGroup, m *member, j *join, fx *Effects) {
-	g.rebalance.askedFor(ledger.MemberRejoined, j.req.Reason, m.actor())
+	g.rebalance.setOnce(ledger.MemberRejoined, j.req.Reason, m.actor())
 	m.update(j)
 	g.count(m)
 	m.parkJoin(j.to, fx)
@@ -230,7 +230,7 @@ func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx
 	m.clientID, m.clientHost = j.client.ClientID, j.client.ClientHost
 	g.add(m)
 	noteJoined(fx, g.id, id, j.client, ledger.NewMember)
-	g.rebalance.askedFor(ledger.NewMember, nil, m.actor())
+	g.rebalance.setOnce(ledger.NewMember, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	s.setSession(g, m, now.Add(s.config.NewMemberJoinTimeout))
 	if g.state == PreparingRebalance {
@@ -240,7 +240,7 @@ func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx
 	s.prepareRebalance(now, g, fx)
 }
 
-// update takes over what a join says of its member.
+// update copies the protocols and timeouts from a join request.
 func (m *member) update(j *join) {
 	m.protocols = j.protocols
 	m.sessionTimeout = millis(j.req.SessionTimeoutMillis)
@@ -250,11 +250,11 @@ func (m *member) update(j *join) {
 	}
 }
 
-// replaceStatic gives a static member's place to the process that restarted under its instance id. The old
-// member id is fenced from now on. In a Stable group whose choice of protocol stays nobody else notices.
+// replaceStatic transfers a static member to its restarted process and fences the old member id (KIP-345). A Stable
+// group does not rebalance unless its selected protocol changes.
 func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id string, j *join, fx *Effects) {
-	m.answerJoin(joinError(ErrFencedInstanceID, m.id), fx)
-	m.answerSync(syncError(ErrFencedInstanceID), fx)
+	m.replyToJoin(joinError(ErrFencedInstanceID, m.id), fx)
+	m.replyToSync(syncError(ErrFencedInstanceID), fx)
 	before, oldLeader := m.identity(), g.leader.id
 	g.rename(m, id)
 	noteJoined(fx, g.id, id, j.client, ledger.StaticMemberRestart)
@@ -268,8 +268,8 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		reply := g.joined(m, false)
 		switch {
 		case j.req.Version < 9:
-			// Versions that cannot say "skip the assignment" name the old leader, so that a leader which
-			// restarts acts as a follower and takes what it had.
+			// Before v9 there is no SkipAssignment. Naming the old leader id stops a restarted leader from computing an
+			// assignment.
 			reply.Leader = oldLeader
 		case m == g.leader:
 			reply = g.joined(m, true)
@@ -282,7 +282,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		return
 	}
 	m.replacements = nil
-	g.rebalance.askedFor(ledger.StaticMemberRestart, nil, m.actor())
+	g.rebalance.setOnce(ledger.StaticMemberRestart, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	if g.state == PreparingRebalance {
 		s.completeIfAllJoined(now, g, fx)
@@ -291,8 +291,8 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 	s.prepareRebalance(now, g, fx)
 }
 
-// replacementEnds gives the old member id its place back if the record of its replacement failed. Later
-// replacements of the same member have failed too, and are undone with it.
+// replacementEnds returns a callback that restores the old member id if the replacement's write fails. That also undoes
+// later replacements of the same member.
 func (s *Shard) replacementEnds(g *classicGroup, m *member, before memberIdentity) finish {
 	return func(id WriteID, now time.Time, err error, _ *Effects) {
 		i := slices.Index(m.replacements, id)
@@ -303,7 +303,7 @@ func (s *Shard) replacementEnds(g *classicGroup, m *member, before memberIdentit
 		default:
 			m.replacements = m.replacements[:i]
 			if g.byID[m.id] != m {
-				return // it has left since
+				return // the member has left
 			}
 			g.rename(m, before.id)
 			m.restore(before)
@@ -312,7 +312,7 @@ func (s *Shard) replacementEnds(g *classicGroup, m *member, before memberIdentit
 	}
 }
 
-// A memberIdentity is what a static member's restart changes.
+// A memberIdentity holds the fields that a static member's restart changes.
 type memberIdentity struct {
 	id, clientID, clientHost         string
 	sessionTimeout, rebalanceTimeout time.Duration
@@ -323,7 +323,7 @@ func (m *member) identity() memberIdentity {
 	return memberIdentity{m.id, m.clientID, m.clientHost, m.sessionTimeout, m.rebalanceTimeout, m.protocols}
 }
 
-// restore takes back all but the id.
+// restore rolls back all fields of i except the id.
 func (m *member) restore(i memberIdentity) {
 	m.clientID, m.clientHost = i.clientID, i.clientHost
 	m.sessionTimeout, m.rebalanceTimeout, m.protocols = i.sessionTimeout, i.rebalanceTimeout, i.protocols

@@ -6,9 +6,8 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// prepareRebalance begins a join phase. From Completing, the syncs that wait are told to join anew. From
-// Empty it is the initial rebalance, which waits a while for more members; otherwise members have the
-// group's rebalance timeout to come back.
+// prepareRebalance starts a join phase and fails waiting SyncGroup requests. An Empty group waits for the initial
+// rebalance delay; any other waits up to its rebalance timeout.
 func (s *Shard) prepareRebalance(now time.Time, g *classicGroup, fx *Effects) {
 	if g.state == CompletingRebalance {
 		s.dropAssignments(now, g, ErrRebalanceInProgress, fx)
@@ -32,25 +31,25 @@ func (s *Shard) prepareRebalance(now time.Time, g *classicGroup, fx *Effects) {
 	}
 }
 
-// dropAssignments clears what a generation had been assigned and answers its parked syncs.
+// dropAssignments clears the assignments and fails waiting SyncGroup requests with err.
 func (s *Shard) dropAssignments(now time.Time, g *classicGroup, err error, fx *Effects) {
 	for _, m := range g.members {
 		m.assignment = nil
-		if m.answerSync(syncError(err), fx) {
+		if m.replyToSync(syncError(err), fx) {
 			s.restartSession(now, g, m)
 		}
 	}
 }
 
-// completeIfAllJoined ends the join phase when nobody is awaited any more. An initial one runs its time.
+// completeIfAllJoined ends the join phase early if all members have joined, except in an initial rebalance.
 func (s *Shard) completeIfAllJoined(now time.Time, g *classicGroup, fx *Effects) {
 	if g.state == PreparingRebalance && !g.initial && g.allJoined() {
 		s.completeJoin(now, g, fx)
 	}
 }
 
-// joinPhaseEnds is the join timer. The initial rebalance is put off again while members keep coming, by at
-// most the group's rebalance timeout in all.
+// joinPhaseEnds handles the join timer. An initial rebalance is extended while new members arrive, up to the rebalance
+// timeout.
 func (s *Shard) joinPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 	if g.initial && g.added && g.remaining > 0 {
 		waited := g.delay
@@ -63,14 +62,13 @@ func (s *Shard) joinPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 	s.completeJoin(now, g, fx)
 }
 
-// completeJoin ends the join phase with those who joined: a new generation. Static members keep their
-// places even if they did not come.
+// completeJoin starts a new generation. It removes dynamic members that did not rejoin; static members stay.
 func (s *Shard) completeJoin(now time.Time, g *classicGroup, fx *Effects) {
 	s.soft.timers.stop(&g.joinTimer)
 	timeout := g.rebalanceTimeout()
 	for _, m := range append([]*member(nil), g.members...) {
 		if !m.joining && m.instanceID == nil {
-			s.removeMember(g, m, tooSlowTo("join again", timeout), fx)
+			s.removeMember(g, m, rebalanceTimedOut("join again", timeout), fx)
 		}
 	}
 	if len(g.members) > 0 && !g.electJoined() {
@@ -90,13 +88,13 @@ func (s *Shard) completeJoin(now time.Time, g *classicGroup, fx *Effects) {
 	g.enter(now, CompletingRebalance)
 	for _, m := range g.members {
 		m.isNew, m.synced = false, false
-		m.answerJoin(g.joined(m, m == g.leader), fx)
+		m.replyToJoin(g.joined(m, m == g.leader), fx)
 		s.restartSession(now, g, m)
 	}
 	s.soft.timers.set(&g.syncTimer, now.Add(g.rebalanceTimeout()))
 }
 
-// electJoined passes the leadership to a member that joined, if the leader did not; false if none did.
+// electJoined ensures that the leader is a member that rejoined. It returns false if there is none.
 func (g *classicGroup) electJoined() bool {
 	if g.leader.joining {
 		return true
@@ -110,18 +108,18 @@ func (g *classicGroup) electJoined() bool {
 	return false
 }
 
-// removeMember takes a member out, and answers what it has parked. What that means for the group is the
-// caller's to say: memberGone, as a rule.
+// removeMember removes a member and fails its waiting requests. The caller advances the group state, usually with
+// memberGone.
 func (s *Shard) removeMember(g *classicGroup, m *member, why departure, fx *Effects) {
 	noteLeft(fx, g.id, m.id, m.actor(), m.rebalanceTimeout, why)
-	g.rebalance.askedFor(ledger.MemberRemoved, nil, m.actor())
-	m.answerJoin(joinError(ErrUnknownMemberID, ""), fx)
-	m.answerSync(syncError(ErrUnknownMemberID), fx)
+	g.rebalance.setOnce(ledger.MemberRemoved, nil, m.actor())
+	m.replyToJoin(joinError(ErrUnknownMemberID, ""), fx)
+	m.replyToSync(syncError(ErrUnknownMemberID), fx)
 	s.soft.timers.stop(&m.session)
 	g.remove(m)
 }
 
-// memberGone goes on after members were removed, or pending ones left.
+// memberGone starts or advances a rebalance after members were removed.
 func (s *Shard) memberGone(now time.Time, g *classicGroup, fx *Effects) {
 	switch g.state {
 	case Stable, CompletingRebalance:
@@ -131,7 +129,7 @@ func (s *Shard) memberGone(now time.Time, g *classicGroup, fx *Effects) {
 	}
 }
 
-// restartSession begins a member's session anew.
+// restartSession resets a member's session timer.
 func (s *Shard) restartSession(now time.Time, g *classicGroup, m *member) {
 	s.setSession(g, m, now.Add(m.sessionTimeout))
 }
@@ -143,13 +141,12 @@ func (s *Shard) setSession(g *classicGroup, m *member, at time.Time) {
 	s.soft.timers.set(&m.session, at)
 }
 
-// sessionEnds removes a member that was silent for its session timeout. One with a parked request cannot
-// speak, so it stays, and its clock starts anew when it is answered; a new member's first join, however,
-// is parked for a bounded time.
+// sessionEnds removes a member whose session expired. A member with a waiting request cannot send heartbeats, so it is
+// exempt, except in its first join.
 func (s *Shard) sessionEnds(now time.Time, g *classicGroup, m *member, fx *Effects) {
 	if !m.isNew && m.parked() {
 		return
 	}
-	s.removeMember(g, m, fellSilent(m.sessionTimeout), fx)
+	s.removeMember(g, m, sessionExpired(m.sessionTimeout), fx)
 	s.memberGone(now, g, fx)
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// SyncGroup answers one SyncGroup. Until the leader's assignment is committed it is parked.
+// SyncGroup handles a SyncGroup request. The reply waits until the leader's assignment is committed.
 func (s *Shard) SyncGroup(now time.Time, to ReplyTo, req *kmsg.SyncGroupRequest) Effects {
 	var fx Effects
 	if consumers := s.replicated.consumers[req.Group]; consumers.exists() && ValidateSync(req) == nil {
@@ -18,7 +18,7 @@ func (s *Shard) SyncGroup(now time.Time, to ReplyTo, req *kmsg.SyncGroupRequest)
 		return fx
 	}
 	g, m, err := s.checkSync(now, req)
-	if err == nil && g.state == CompletingRebalance && m == g.leader && !s.roomToAssign(g, req.GroupAssignment) {
+	if err == nil && g.state == CompletingRebalance && m == g.leader && !s.assignmentFitsMemory(g, req.GroupAssignment) {
 		err = ErrGroupMaxSizeReached
 	}
 	if err != nil {
@@ -41,7 +41,7 @@ func (s *Shard) SyncGroup(now time.Time, to ReplyTo, req *kmsg.SyncGroupRequest)
 	return fx
 }
 
-// checkSync makes the checks in their order. Without an error the group is Completing or Stable.
+// checkSync validates a SyncGroup request. On success the group is CompletingRebalance or Stable.
 func (s *Shard) checkSync(now time.Time, req *kmsg.SyncGroupRequest) (*classicGroup, *member, error) {
 	if err := ValidateSync(req); err != nil {
 		return nil, nil, err
@@ -68,8 +68,8 @@ func (s *Shard) checkSync(now time.Time, req *kmsg.SyncGroupRequest) (*classicGr
 	return g, m, nil
 }
 
-// assign writes the leader's assignment. Members that it leaves out get an empty one, ids that are no
-// members are ignored. The group is Stable when it is committed.
+// assign writes the leader's assignment; the group becomes Stable when it commits. Omitted members get an empty
+// assignment, and unknown ids are ignored.
 func (s *Shard) assign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroupAssignment, fx *Effects) {
 	byID := make(map[string][]byte, len(assignments))
 	for _, a := range assignments {
@@ -95,7 +95,7 @@ func (s *Shard) assign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroup
 		for _, m := range g.members {
 			m.assignment = given[m]
 			g.count(m)
-			if m.answerSync(g.synced(m), fx) {
+			if m.replyToSync(g.synced(m), fx) {
 				s.restartSession(now, g, m)
 			}
 		}
@@ -103,12 +103,11 @@ func (s *Shard) assign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroup
 	g.lastSync = fx.Write
 }
 
-// syncPhaseEnds is the sync timer: members that never sent SyncGroup in this generation are removed, static
-// ones too.
+// syncPhaseEnds handles the sync timer. It removes all members, including static ones, that did not send SyncGroup.
 func (s *Shard) syncPhaseEnds(now time.Time, g *classicGroup, fx *Effects) {
 	for _, m := range append([]*member(nil), g.members...) {
 		if !m.synced {
-			s.removeMember(g, m, tooSlowTo("ask for its assignment", m.rebalanceTimeout), fx)
+			s.removeMember(g, m, rebalanceTimedOut("ask for its assignment", m.rebalanceTimeout), fx)
 		}
 	}
 	s.prepareRebalance(now, g, fx)

@@ -9,36 +9,36 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// The assignors of the server, by the names that members may ask for.
+// Names of the server-side assignors.
 const (
 	assignorUniform = "uniform"
 	assignorRange   = "range"
 )
 
-// assignors work out who is to get which partitions. Each gives every partition of a topic that somebody subscribes to
-// to one subscriber, and breaks ties in the order of member ids and partitions, so that a simulation can be replayed.
+// assignors maps names to implementations. Each assigns every subscribed partition to exactly one subscriber,
+// deterministically.
 var assignors = map[string]func([]assignee, map[[16]byte]int32) []ownedSet{
 	assignorUniform: assignUniform,
 	assignorRange:   assignRange,
 }
 
-// Assignors are the names of those there are, the default first.
+// Assignors returns the names of the server-side assignors, the default first.
 func Assignors() []string { return []string{assignorUniform, assignorRange} }
 
-// An assignee is a member as an assignor sees it.
+// An assignee is a member's input to an assignor.
 type assignee struct {
 	id         string
 	instanceID *string
-	rack       string     // "": not known
-	topics     [][16]byte // those that exist, sorted
-	had        []TopicPartitions
+	rack       string     // empty if unknown
+	topics     [][16]byte // existing subscribed topics, sorted
+	previous   []TopicPartitions
 }
 
 // An ownedSet is the partitions of one member.
 type ownedSet map[kafka.TopicIDPartition]struct{}
 
-// assignRange gives each subscriber of a topic a run of its partitions, the first ones one more where they do not
-// divide: static members by instance id, then the others by member id. It looks at nothing that was.
+// assignRange gives each subscriber of a topic a contiguous range, with the remainder going to the first ones. Static
+// members come first, by instance id, then the rest by member id. It ignores the previous assignment.
 func assignRange(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	order := make([]int, len(members))
 	for i := range order {
@@ -88,7 +88,7 @@ func emptySets(n int) []ownedSet {
 	return sets
 }
 
-// assignUniform makes the members' shares as equal as their subscriptions allow, and then moves as little as that lets.
+// assignUniform balances partition counts as far as the subscriptions allow, and minimizes movement.
 func assignUniform(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	if len(members) == 0 {
 		return nil
@@ -100,8 +100,8 @@ func assignUniform(members []assignee, partitions map[[16]byte]int32) []ownedSet
 	return assignMixed(members, partitions)
 }
 
-// assignAlike is for members that all subscribe to the same topics: each gets the same number, some one more, and keeps
-// of what it had as much as that.
+// assignAlike handles identical subscriptions. Counts differ by at most one, and members keep their partitions up to
+// their quota.
 func assignAlike(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	target := emptySets(len(members))
 	left := ownedSet{}
@@ -112,12 +112,12 @@ func assignAlike(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	}
 	order := byID(members)
 	quota, more := len(left)/len(members), len(left)%len(members)
-	most := make([]int, len(members)) // how much each may have
+	most := make([]int, len(members)) // quota per member
 	for _, i := range order {
 		most[i] = quota
-		for p := range eachPartition(members[i].had) {
+		for p := range eachPartition(members[i].previous) {
 			if _, ok := left[p]; !ok {
-				continue // gone, or not subscribed to any more
+				continue // deleted or unsubscribed
 			}
 			if len(target[i]) == most[i] {
 				if most[i] > quota || more == 0 {
@@ -156,7 +156,7 @@ func byID(members []assignee) []int {
 	return order
 }
 
-// mixed is the work of assignMixed.
+// mixed holds the state of assignMixed.
 type mixed struct {
 	members     []assignee
 	order       []int
@@ -165,9 +165,9 @@ type mixed struct {
 	has         []map[[16]byte]int // how many partitions of a topic each member has
 }
 
-// assignMixed is for members with different subscriptions. Everyone keeps what it had; what nobody has goes to the
-// subscriber with the least; then partitions move, along chains of members if need be, from who has more to who has at
-// least two less, until none can.
+// assignMixed handles different subscriptions. Members keep their partitions, and unassigned ones go to the least
+// loaded subscriber. Partitions then move, along chains of members if needed, while that reduces a difference of two or
+// more.
 func assignMixed(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 	m := &mixed{members: members, order: byID(members), subscribers: map[[16]byte][]int{}, target: emptySets(len(members)), has: make([]map[[16]byte]int, len(members))}
 	for _, i := range m.order {
@@ -183,7 +183,7 @@ func assignMixed(members []assignee, partitions map[[16]byte]int32) []ownedSet {
 		}
 	}
 	for _, i := range m.order {
-		for p := range eachPartition(members[i].had) {
+		for p := range eachPartition(members[i].previous) {
 			_, ok := left[p]
 			if _, subscribed := slices.BinarySearchFunc(members[i].topics, [16]byte(p.TopicID), func(a, b [16]byte) int { return bytes.Compare(a[:], b[:]) }); ok && subscribed {
 				m.give(i, p)
@@ -204,7 +204,7 @@ func (m *mixed) give(to int, p kafka.TopicIDPartition) {
 	m.has[to][p.TopicID]++
 }
 
-// move hands the last partition of a topic that from has to another member.
+// move transfers from's highest partition of topic to another member.
 func (m *mixed) move(from, to int, topic [16]byte) {
 	last := kafka.TopicIDPartition{TopicID: topic, Partition: -1}
 	for p := range m.target[from] {
@@ -217,7 +217,7 @@ func (m *mixed) move(from, to int, topic [16]byte) {
 	m.give(to, last)
 }
 
-// level finds the member with the most that can be relieved, and relieves it of one partition.
+// level moves one partition away from the most loaded member that allows it, and reports whether it did.
 func (m *mixed) level() bool {
 	most := slices.Clone(m.order)
 	slices.SortStableFunc(most, func(a, b int) int { return cmp.Compare(len(m.target[b]), len(m.target[a])) })
@@ -233,14 +233,14 @@ func (m *mixed) level() bool {
 	return false
 }
 
-// A hop is how a chain reaches a member: from another, by a partition of a topic.
+// A hop is one step of a chain: a partition of topic moves from member from.
 type hop struct {
 	from  int
 	topic [16]byte
 }
 
-// relieve looks for the shortest chain from a member to one that has at least two partitions less. Where there is none, those
-// that were reached are stuck: they are tried after it, have no more than it, and reach no others.
+// relieve moves partitions along the shortest chain from start to a member with at least two fewer. If there is none,
+// it marks all reached members as stuck, because searches from them would fail too.
 func (m *mixed) relieve(start int, stuck map[int]bool) bool {
 	reached := map[int]hop{start: {-1, [16]byte{}}}
 	tried := map[[16]byte]bool{}

@@ -41,16 +41,16 @@ func TestC023_uniform(t *testing.T) {
 			sets, total := assignUniform(members, partitions), partitions[T]+partitions[U]
 			checkDealt(t, sets, total)
 			for i, set := range sets {
-				had, kept := ownershipOf(members[i].had, 0), 0
+				had, kept := ownershipOf(members[i].previous, 0), 0
 				for p := range had {
 					if _, ok := set[p]; ok {
 						kept++
 					}
 				}
 				if quota := int(total) / len(members); len(set) < quota || len(set) > quota+1 || kept != min(len(had), len(set)) {
-					t.Fatalf("member %d had %s: %v", i, partitionWords(members[i].had), setWords(sets))
+					t.Fatalf("member %d had %s: %v", i, partitionWords(members[i].previous), setWords(sets))
 				}
-				members[i].had = listOf(set)
+				members[i].previous = listOf(set)
 			}
 		}
 	})
@@ -90,7 +90,7 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 			if len(set) != len(before[i]) || near(i, set) < near(i, before[i]) || apart {
 				t.Fatalf("%v became %v", setWords(before), setWords(after))
 			}
-			members[i].had = list
+			members[i].previous = list
 		}
 		if again := aligned(); !slices.Equal(setWords(again), setWords(after)) {
 			t.Fatalf("%v, then %v", setWords(after), setWords(again))

@@ -11,15 +11,14 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Groups move between the protocols while members of both are in them (KIP-848): a classic group takes in a member of the
-// consumer protocol and becomes a consumer group whose other members go on to speak the classic one; when only those are
-// left it becomes a classic group again.
+// Online migration (KIP-848): a classic group becomes a consumer group when a consumer-protocol member joins, and its
+// other members keep using the classic APIs. It converts back when only classic members remain.
 
-// A subscribed member is what the metadata of a classic consumer says.
+// A subscribedMember is a classic consumer's decoded subscription.
 type subscribedMember struct {
 	version int16
 	topics  []string
-	owned   map[string][]int32 // by topic; nil: it does not say, and owns nothing
+	owned   map[string][]int32 // by topic; nil before version 1
 	rack    *string
 }
 
@@ -54,7 +53,7 @@ func readNamedPartitions(r *kbin.Reader) (map[string][]int32, bool) {
 	return named, r.Ok()
 }
 
-// readAssignment reads the embedded protocol's assignment; userData is whether there is any.
+// readAssignment decodes a classic consumer assignment and reports whether it has user data.
 func readAssignment(assignment []byte) (partitions map[string][]int32, userData, ok bool) {
 	if len(assignment) == 0 {
 		return nil, false, true
@@ -66,7 +65,7 @@ func readAssignment(assignment []byte) (partitions map[string][]int32, userData,
 	return partitions, len(data) > 0, r.Ok() && version >= 0
 }
 
-// appendAssignment is partitions as a classic consumer reads them, in the version of its subscription.
+// appendAssignment encodes a classic consumer assignment in the version of the member's subscription.
 func (s *Shard) appendAssignment(version int16, list []TopicPartitions) []byte {
 	b := kbin.AppendInt16(nil, max(min(version, 3), 0))
 	topics := s.described(list)
@@ -81,7 +80,7 @@ func (s *Shard) appendAssignment(version int16, list []TopicPartitions) []byte {
 	return kbin.AppendNullableBytes(b, nil)
 }
 
-// byIDs are partitions of topics that exist, by their ids.
+// byIDs converts topic names to ids, dropping unknown topics.
 func (s *Shard) byIDs(named map[string][]int32) ownership {
 	o := ownership{}
 	for name, partitions := range named {
@@ -96,15 +95,14 @@ func (s *Shard) byIDs(named map[string][]int32) ownership {
 	return o
 }
 
-// holdings are the partitions that each member of a classic group may be working on; false if that cannot be read. In a
-// cooperative rebalance (KIP-429) assignments do not tell: a member keeps what it said it owns until it has joined again
-// without it.
+// holdings returns the partitions that each classic member may be consuming, or false if the metadata is unreadable. In
+// a cooperative rebalance (KIP-429) a member owns its reported partitions until it rejoins without them.
 func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
 	type claim struct {
 		member     int
 		partitions map[string][]int32
 	}
-	var sinceAssigned, assigned, beforeAssigned []claim // where they disagree the newest counts
+	var sinceAssigned, assigned, beforeAssigned []claim // the newest claim wins
 	holdings := make([]ownership, len(g.members))
 	for i, m := range g.members {
 		sub, subscribed := readSubscription(m.metadataOf(g.protocol))
@@ -130,14 +128,14 @@ func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
 	return holdings, true
 }
 
-// upgrade turns a classic group with members into one of the consumer protocol, for a member of that which comes. What
-// they have stays theirs; requests that wait are told to join anew.
-func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
+// upgrade converts a non-empty classic group to a consumer group. Members keep their partitions, and waiting requests
+// get ErrRebalanceInProgress.
+func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) error {
 	if s.config.NoUpgrade || g.protocolType != consumerProtocolType || len(g.members) > s.config.ConsumerMaxSize {
 		return ErrGroupIDNotFound
 	}
 	if g.protocol == nil {
-		// Its first rebalance is under way, and ends soon. Clients ask again after this error; "not found" would end them.
+		// The first rebalance is in progress. Clients retry this error, whereas GROUP_ID_NOT_FOUND is fatal.
 		return ErrCoordinatorNotAvailable
 	}
 	holdings, ok := s.holdings(g)
@@ -167,7 +165,7 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
 	records = append(records, &ConsumerTargetRecord{Group: g.id, Value: &ConsumerTargetValue{Epoch: g.generation}})
 	records = append(records, currents...)
 
-	// What the heartbeat goes on with is the group that these records will make.
+	// The heartbeat continues with the group that these records will produce.
 	made := newReplicated(nil)
 	for i, rec := range records {
 		made.replay(int64(i), -1, rec)
@@ -175,8 +173,8 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
 	b.g = made.consumers[g.id]
 	b.converts = func() {
 		for _, m := range g.members {
-			m.answerJoin(joinError(ErrRebalanceInProgress, m.id), b.fx)
-			m.answerSync(syncError(ErrRebalanceInProgress), b.fx)
+			m.replyToJoin(joinError(ErrRebalanceInProgress, m.id), b.fx)
+			m.replyToSync(syncError(ErrRebalanceInProgress), b.fx)
 			s.restartConsumerSession(now, g.id, m.id, m.sessionTimeout)
 		}
 		s.forget(g)
@@ -185,9 +183,8 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *beat) error {
 	return nil
 }
 
-// downgrade turns a consumer group into a classic one when, without the members that go, only such are left that speak
-// the classic protocol. They are assigned what the target says, and rebalance at once. turned are members that speak
-// it from now on.
+// downgrade converts a consumer group to a classic group if only classic members remain without gone, and reports
+// whether it did. turned lists members that are switching to the classic protocol. The new group rebalances at once.
 func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned map[string]*ClassicMember, fx *Effects) bool {
 	left := len(g.members.Newest()) - len(gone)
 	if left == 0 || s.config.NoDowngrade || left > s.config.MaxSize || g.classic+len(turned) < left {
@@ -225,8 +222,8 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned
 	classic.enter(now, Stable)
 
 	s.deleteConsumer(g, fx)
-	// What the members that go had is nobody's in this generation. Written without a leader, it tells a coordinator that
-	// loads it to rebalance too.
+	// The departing members' partitions are unassigned. A record without a leader makes the next coordinator rebalance
+	// too.
 	unfinished := classic.record(assigned)
 	unfinished.Value.Leader = nil
 	fx.Append(unfinished)
@@ -240,20 +237,20 @@ func (s *Shard) downgrade(now time.Time, g *consumerGroup, gone []string, turned
 			return
 		}
 		if s.soft.groups[g.id] == classic {
-			for _, m := range classic.members { // it is a consumer group again
-				m.answerJoin(joinError(err, ""), fx)
-				m.answerSync(syncError(err), fx)
+			for _, m := range classic.members { // the conversion was reverted
+				m.replyToJoin(joinError(err, ""), fx)
+				m.replyToSync(syncError(err), fx)
 			}
 			s.forget(classic)
 		}
-		s.startConsumerClocks(now, g.id)
+		s.startConsumerTimers(now, g.id)
 	})
 	s.prepareRebalance(now, classic, fx)
 	return true
 }
 
-// joinConsumers is a JoinGroup in a group of the consumer protocol: for the one who asks it looks like a classic
-// group whose leader is somebody else. It is answered as soon as it is written.
+// joinConsumers handles a classic JoinGroup in a consumer group. The client is never the leader, and gets its reply
+// when the write commits.
 func (s *Shard) joinConsumers(now time.Time, g *consumerGroup, j *join, fx *Effects) {
 	var own Effects
 	reply, err := s.joinConsumer(now, g, j, &own)
@@ -271,7 +268,7 @@ func (s *Shard) joinConsumers(now time.Time, g *consumerGroup, j *join, fx *Effe
 	}
 }
 
-// joinConsumer gives neither reply nor error when the group has become a classic one, which answers the join.
+// joinConsumer returns nil, nil if the group was downgraded and the classic group will reply.
 func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effects) (*JoinReply, error) {
 	req := j.req
 	known, isKnown := g.members.Get(req.MemberID)
@@ -286,7 +283,7 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	switch {
 	case s.config.NoUpgrade && s.config.NoDowngrade:
 		return nil, ErrInconsistentGroupProtocol
-	case !isKnown && !instance && len(g.members.Newest()) >= s.config.ConsumerMaxSize, !s.roomToJoin(counted, j):
+	case !isKnown && !instance && len(g.members.Newest()) >= s.config.ConsumerMaxSize, !s.joinFitsMemory(counted, j):
 		return nil, ErrGroupMaxSizeReached
 	case req.ProtocolType != consumerProtocolType || len(j.protocols) == 0 || !g.shares(j.protocols, req.MemberID):
 		return nil, ErrInconsistentGroupProtocol
@@ -297,7 +294,7 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	if !ok {
 		return nil, ErrInconsistentGroupProtocol
 	}
-	b := &beat{s: s, now: now, client: j.client, fx: fx, g: g, id: req.MemberID}
+	b := &heartbeatUpdate{s: s, now: now, client: j.client, fx: fx, g: g, id: req.MemberID}
 	switch {
 	case b.id == "" && req.InstanceID != nil:
 		b.id = *req.InstanceID + "-" + s.config.NewUUID()
@@ -341,14 +338,14 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	b.assign()
 	step := b.reconcile()
 
-	clocks := s.clocksOf(g.id, b.id)
-	s.soft.timers.stop(&clocks.join)
-	s.startFence(now, &clocks.sync, g.id, b.id, millis(rebalance), missedRebalance)
+	timers := s.timersOf(g.id, b.id)
+	s.soft.timers.stop(&timers.join)
+	s.startFence(now, &timers.sync, g.id, b.id, millis(rebalance), missedRebalance)
 	protocolType, protocol := consumerProtocolType, j.protocols[0].name
 	return &JoinReply{Generation: step.Epoch, ProtocolType: &protocolType, Protocol: &protocol, MemberID: b.id, Members: []JoinedMember{}}, nil
 }
 
-// shares says whether a protocol is known to all members that speak the classic one, but for one of them.
+// shares reports whether one of protocols is supported by all classic members except but.
 func (g *consumerGroup) shares(protocols []protocol, but string) bool {
 	return slices.ContainsFunc(protocols, func(p protocol) bool {
 		for id, m := range g.members.Newest() {
@@ -360,7 +357,7 @@ func (g *consumerGroup) shares(protocols []protocol, but string) bool {
 	})
 }
 
-// checkClassic finds the member behind a request of the classic protocol in a consumer group.
+// checkClassic returns the classic member of a consumer group, after validating its ids and generation.
 func (g *consumerGroup) checkClassic(id string, instanceID *string, generation int32) (*ConsumerMemberValue, error) {
 	m, err := g.checkMember(id, instanceID)
 	switch {
@@ -374,7 +371,7 @@ func (g *consumerGroup) checkClassic(id string, instanceID *string, generation i
 	return m, nil
 }
 
-// syncConsumer answers a SyncGroup in a consumer group: at once, with what the member has.
+// syncConsumer handles a classic SyncGroup in a consumer group, returning the member's current assignment.
 func (s *Shard) syncConsumer(now time.Time, g *consumerGroup, req *kmsg.SyncGroupRequest) (*SyncReply, error) {
 	m, err := g.checkClassic(req.MemberID, req.InstanceID, req.Generation)
 	if err != nil {
@@ -389,15 +386,15 @@ func (s *Shard) syncConsumer(now time.Time, g *consumerGroup, req *kmsg.SyncGrou
 	case target > current.Epoch && current.State != memberUnrevoked:
 		return nil, ErrRebalanceInProgress
 	}
-	s.soft.timers.stop(&s.clocksOf(g.id, req.MemberID).sync)
+	s.soft.timers.stop(&s.timersOf(g.id, req.MemberID).sync)
 	s.restartConsumerSession(now, g.id, req.MemberID, millis(m.Classic.SessionTimeoutMs))
 	sub, _ := readSubscription(m.Classic.Protocols[0].Metadata)
 	protocolType, protocol := consumerProtocolType, m.Classic.Protocols[0].Name
 	return &SyncReply{ProtocolType: &protocolType, Protocol: &protocol, Assignment: s.appendAssignment(sub.version, current.Assigned)}, nil
 }
 
-// heartbeatConsumer answers a Heartbeat in a consumer group: who has a step to take is told to join anew, and has its
-// rebalance timeout to do so.
+// heartbeatConsumer handles a classic Heartbeat in a consumer group. A member whose assignment must change gets
+// ErrRebalanceInProgress and must rejoin within its rebalance timeout.
 func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.HeartbeatRequest) error {
 	m, err := g.checkClassic(req.MemberID, req.InstanceID, req.Generation)
 	if err != nil {
@@ -408,7 +405,7 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	target, _ := g.targetEpoch()
 	step := current.Epoch < target || current.State == memberUnrevoked
 	if epoch, _ := g.groupEpoch(); g.classic == len(g.members.Newest()) && s.targetDue(now, g, epoch) {
-		step = true // no ConsumerGroupHeartbeat will come to have the target worked out: a join must
+		step = true // with only classic members, a join must trigger the assignment
 	}
 	if current.State == memberUnreleased {
 		subscribed := s.subscriptionOf(g, m)
@@ -421,23 +418,23 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	if !step {
 		return nil
 	}
-	if clocks := s.clocksOf(g.id, req.MemberID); !clocks.join.running() {
-		s.startFence(now, &clocks.join, g.id, req.MemberID, millis(m.RebalanceTimeoutMs), missedRebalance)
+	if timers := s.timersOf(g.id, req.MemberID); !timers.join.running() {
+		s.startFence(now, &timers.join, g.id, req.MemberID, millis(m.RebalanceTimeoutMs), missedRebalance)
 	}
 	return ErrRebalanceInProgress
 }
 
-// leaveConsumers answers a LeaveGroup in a consumer group. However many leave, the group epoch rises once.
+// leaveConsumers handles a LeaveGroup in a consumer group. It bumps the group epoch once for all members.
 func (s *Shard) leaveConsumers(now time.Time, g *consumerGroup, members []kmsg.LeaveGroupRequestMember, fx *Effects) []LeftMember {
 	left := make([]LeftMember, len(members))
 	var gone []string
-	for i, asked := range members {
-		left[i] = LeftMember{MemberID: asked.MemberID, InstanceID: asked.InstanceID}
-		id := asked.MemberID
-		if id == "" && asked.InstanceID != nil {
-			id = g.instances[*asked.InstanceID] // an administrator's doing
+	for i, requested := range members {
+		left[i] = LeftMember{MemberID: requested.MemberID, InstanceID: requested.InstanceID}
+		id := requested.MemberID
+		if id == "" && requested.InstanceID != nil {
+			id = g.instances[*requested.InstanceID] // removal by an administrator
 		}
-		if _, err := g.checkMember(id, asked.InstanceID); err != nil {
+		if _, err := g.checkMember(id, requested.InstanceID); err != nil {
 			left[i].Err = err
 		} else if slices.Contains(gone, id) {
 			left[i].Err = ErrUnknownMemberID
@@ -446,7 +443,7 @@ func (s *Shard) leaveConsumers(now time.Time, g *consumerGroup, members []kmsg.L
 		}
 	}
 	if gone != nil {
-		s.removeConsumers(now, g, gone, leftSaying(members[0].Reason), fx)
+		s.removeConsumers(now, g, gone, leaveRequested(members[0].Reason), fx)
 	}
 	return left
 }

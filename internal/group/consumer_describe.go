@@ -2,19 +2,19 @@ package group
 
 import "slices"
 
-// A DescribedConsumerGroup is one group of the consumer protocol as ConsumerGroupDescribe shows it. One that is not known
-// has Err ErrGroupIDNotFound.
+// A DescribedConsumerGroup is the ConsumerGroupDescribe result for one group. Err is ErrGroupIDNotFound for an unknown
+// group.
 type DescribedConsumerGroup struct {
 	Group              string
 	Err                error
 	State              string
 	Epoch, TargetEpoch int32
 	Assignor           string
-	Members            []DescribedConsumer // in the order of their ids
+	Members            []DescribedConsumer // sorted by id
 }
 
-// A DescribedConsumer is one of its members. Partitions that it has to let go of count as its own. Topics that were
-// deleted are left out.
+// A DescribedConsumer describes one member. Assigned includes partitions pending revocation; deleted topics are
+// omitted.
 type DescribedConsumer struct {
 	ID            string
 	InstanceID    *string
@@ -29,14 +29,14 @@ type DescribedConsumer struct {
 	SpeaksClassic bool
 }
 
-// A DescribedTopic is partitions of one topic.
+// A DescribedTopic lists partitions of one topic.
 type DescribedTopic struct {
 	TopicID    [16]byte
 	Topic      string
 	Partitions []int32
 }
 
-// DescribeConsumerGroup shows a group of the consumer protocol as far as it is committed. It may be answered at once.
+// DescribeConsumerGroup returns the committed state of a KIP-848 group.
 func (s *Shard) DescribeConsumerGroup(id string) DescribedConsumerGroup {
 	g := s.replicated.consumers[id]
 	if g == nil {

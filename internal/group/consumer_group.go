@@ -9,11 +9,10 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// A consumerGroup is the replicated state of one group of the consumer protocol (KIP-848): what its records say, and
-// what follows from the newest of them. It is there while any record of it is.
+// A consumerGroup is the replicated state of one KIP-848 group, and indexes derived from it. It exists while any of its
+// records does.
 //
-// Invariants, after each write as a whole: no partition has two owners; a member's epoch is at most the target's, and
-// the target's at most the group's.
+// Invariants after each write: no partition has two owners, and member epoch <= target epoch <= group epoch.
 type consumerGroup struct {
 	id       string
 	epoch    *shard.Table[struct{}, *ConsumerGroupValue]
@@ -22,15 +21,15 @@ type consumerGroup struct {
 	targets  *shard.Table[string, *ConsumerTargetMemberValue]
 	currents *shard.Table[string, *ConsumerCurrentValue]
 	regexes  *shard.Table[string, *ConsumerRegexValue]
-	oldHash  *shard.Table[struct{}, struct{}] // a ConsumerPartitionsRecord is there
+	oldHash  *shard.Table[struct{}, struct{}] // set while a ConsumerPartitionsRecord exists
 
-	// What follows from the newest state.
-	owners     map[kafka.TopicIDPartition]string // who has a partition, or has not yet let go of it
-	instances  map[string]string                 // member ids of static members
-	byTopic    map[string]int                    // how many members name a topic
-	byRegex    map[string]int                    // how many have a regular expression
-	assignors  map[string]int                    // how many prefer an assignor
-	classic    int                               // members that speak the classic protocol
+	// Derived from the newest state.
+	owners     map[kafka.TopicIDPartition]string // member id, including pending revocations
+	instances  map[string]string                 // member id by instance id
+	byTopic    map[string]int                    // subscriber count
+	byRegex    map[string]int                    // subscriber count
+	assignors  map[string]int                    // member count by preferred assignor
+	classic    int                               // members using the classic protocol
 	unfinished int                               // members that are revoking or waiting
 }
 
@@ -123,7 +122,7 @@ func (g *consumerGroup) disown(id string, v *ConsumerCurrentValue) {
 	}
 }
 
-// eachPartition goes through the partitions of a list, in its order.
+// eachPartition iterates over the partitions in list.
 func eachPartition(list []TopicPartitions) func(func(kafka.TopicIDPartition) bool) {
 	return func(yield func(kafka.TopicIDPartition) bool) {
 		for _, t := range list {
@@ -136,17 +135,17 @@ func eachPartition(list []TopicPartitions) func(func(kafka.TopicIDPartition) boo
 	}
 }
 
-// vacant says that nothing is left of the group, in its newest and in its committed state.
+// vacant reports whether the group has no records in its newest or committed state.
 func (g *consumerGroup) vacant() bool {
 	return g.epoch.Vacant() && g.target.Vacant() && g.members.Vacant() && g.targets.Vacant() && g.currents.Vacant() && g.regexes.Vacant() && g.oldHash.Vacant()
 }
 
-// exists says whether requests see a group of the consumer protocol here.
+// exists reports whether the group is visible to requests. g may be nil.
 func (g *consumerGroup) exists() bool {
 	return g != nil && (len(g.epoch.Newest()) > 0 || len(g.members.Newest()) > 0)
 }
 
-// groupEpoch is the epoch of the group, and what its topics looked like in it.
+// groupEpoch returns the group epoch and the metadata hash of its topics.
 func (g *consumerGroup) groupEpoch() (epoch int32, hash int64) {
 	if v, ok := g.epoch.Get(struct{}{}); ok {
 		return v.Epoch, v.MetadataHash
@@ -154,7 +153,7 @@ func (g *consumerGroup) groupEpoch() (epoch int32, hash int64) {
 	return firstConsumerEpoch, 0
 }
 
-// targetEpoch is the epoch of the target assignment, and when it was worked out.
+// targetEpoch returns the target assignment's epoch and its time in Unix ms.
 func (g *consumerGroup) targetEpoch() (epoch int32, at int64) {
 	if v, ok := g.target.Get(struct{}{}); ok {
 		return v.Epoch, v.Timestamp
@@ -162,7 +161,7 @@ func (g *consumerGroup) targetEpoch() (epoch int32, at int64) {
 	return firstConsumerEpoch, 0
 }
 
-// targetOf is what a member is to get.
+// targetOf returns a member's target assignment.
 func (g *consumerGroup) targetOf(member string) []TopicPartitions {
 	if v, ok := g.targets.Get(member); ok {
 		return v.Partitions
@@ -170,7 +169,7 @@ func (g *consumerGroup) targetOf(member string) []TopicPartitions {
 	return nil
 }
 
-// currentOf is what a member has; before it has anything its epoch is 0.
+// currentOf returns a member's current assignment, which is initially empty with epoch 0.
 func (g *consumerGroup) currentOf(member string) *ConsumerCurrentValue {
 	if v, ok := g.currents.Get(member); ok {
 		return v
@@ -178,8 +177,8 @@ func (g *consumerGroup) currentOf(member string) *ConsumerCurrentValue {
 	return &ConsumerCurrentValue{}
 }
 
-// checkMember finds the member behind a request: ErrUnknownMemberID, or ErrFencedInstanceID when its instance id has
-// passed to another member id.
+// checkMember returns the member with the given ids, ErrUnknownMemberID, or ErrFencedInstanceID if the instance id
+// belongs to another member.
 func (g *consumerGroup) checkMember(id string, instanceID *string) (*ConsumerMemberValue, error) {
 	if instanceID != nil {
 		switch owner, ok := g.instances[*instanceID]; {
@@ -195,7 +194,7 @@ func (g *consumerGroup) checkMember(id string, instanceID *string) (*ConsumerMem
 	return nil, ErrUnknownMemberID
 }
 
-// state is the group's, as it is named on the wire.
+// state returns the group's state name.
 func (g *consumerGroup) state() string {
 	epoch, _ := g.groupEpoch()
 	target, _ := g.targetEpoch()
@@ -215,7 +214,7 @@ func (g *consumerGroup) state() string {
 	return Stable
 }
 
-// subscribes says whether any member subscribes to a topic, by its name or by what its regular expression matched.
+// subscribes reports whether any member subscribes to topic, by name or regular expression.
 func (g *consumerGroup) subscribes(topic string) bool {
 	if g.byTopic[topic] > 0 {
 		return true
@@ -228,7 +227,7 @@ func (g *consumerGroup) subscribes(topic string) bool {
 	return false
 }
 
-// consumer gives the group that a record is of, and makes it.
+// consumer returns the group with the given id, creating it if needed.
 func (r *replicated) consumer(id string) *consumerGroup {
 	g := r.consumers[id]
 	if g == nil {
@@ -239,8 +238,7 @@ func (r *replicated) consumer(id string) *consumerGroup {
 	return g
 }
 
-// replayConsumer applies a record of a consumer group. Tombstones of what is not there are ordinary: compaction may
-// have removed the values.
+// replayConsumer applies a consumer group record. A tombstone for a missing key is normal after compaction.
 func (r *replicated) replayConsumer(offset int64, rec Record) {
 	switch rec := rec.(type) {
 	case *ConsumerGroupRecord:
@@ -318,10 +316,10 @@ func assignedBytes(list []TopicPartitions) int64 {
 	return n
 }
 
-// An ownership is partitions with the epochs in which a member got them.
+// An ownership maps partitions to the member epoch in which they were assigned.
 type ownership map[kafka.TopicIDPartition]int32
 
-// ownershipOf reads what a member has. Where epochs are not written, each partition counts as of the member's own.
+// ownershipOf converts a stored assignment. Partitions without a stored epoch get the given one.
 func ownershipOf(list []TopicPartitions, epoch int32) ownership {
 	o := ownership{}
 	for _, t := range list {
@@ -336,7 +334,7 @@ func ownershipOf(list []TopicPartitions, epoch int32) ownership {
 	return o
 }
 
-// list is the ownership as it is written, sorted.
+// list returns the ownership in its sorted record form.
 func (o ownership) list() []TopicPartitions {
 	list := listOf(o)
 	for i := range list {
@@ -349,7 +347,7 @@ func (o ownership) list() []TopicPartitions {
 	return list
 }
 
-// listOf sorts a set of partitions and gathers them by topic.
+// listOf sorts a set of partitions and groups them by topic.
 func listOf[V any](set map[kafka.TopicIDPartition]V) []TopicPartitions {
 	all := make([]kafka.TopicIDPartition, 0, len(set))
 	for p := range set {

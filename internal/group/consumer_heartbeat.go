@@ -12,48 +12,48 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// The states of a consumer group beside Empty and Stable, spelled as on the wire.
+// Consumer group states in addition to Empty and Stable.
 const (
 	Assigning   = "Assigning"
 	Reconciling = "Reconciling"
 )
 
-// Epochs by which a member says that it goes.
+// Member epochs that request a permanent or a temporary (static member) leave.
 const (
-	leaves          = -1
-	leavesForAWhile = -2
+	leaveEpoch       = -1
+	staticLeaveEpoch = -2
 )
 
-// An InvalidRequestError says what is wrong with a request by itself.
+// An InvalidRequestError reports a request that is invalid regardless of group state.
 type InvalidRequestError struct{ Reason string }
 
 func (e *InvalidRequestError) Error() string { return e.Reason }
 
-// Unwrap is ErrInvalidRequest.
+// Unwrap returns ErrInvalidRequest.
 func (e *InvalidRequestError) Unwrap() error { return ErrInvalidRequest }
 
-// A ConsumerHeartbeatReply answers ConsumerGroupHeartbeat. With an error, all but Err is empty.
+// A ConsumerHeartbeatReply is the result of ConsumerGroupHeartbeat. On error, only Err is set.
 type ConsumerHeartbeatReply struct {
 	Err      error
 	MemberID string
 	Epoch    int32
 	Interval time.Duration // until the next heartbeat
-	// Assignment is all the member has; it is told only when HasAssignment.
+	// Assignment is the member's full assignment. It is sent only if HasAssignment is set.
 	Assignment    []TopicPartitions
 	HasAssignment bool
 }
 
-// Failed is err.
+// Failed implements Response.
 func (*ConsumerHeartbeatReply) Failed(err error) Response { return &ConsumerHeartbeatReply{Err: err} }
 
-// ValidateConsumerHeartbeat makes the checks of a ConsumerGroupHeartbeat that need no group, and so come before whether
-// the shard is loaded: *InvalidRequestError, ErrUnsupportedAssignor.
+// ValidateConsumerHeartbeat runs the checks that do not need a loaded shard. It returns *InvalidRequestError or
+// ErrUnsupportedAssignor.
 func (c Config) ValidateConsumerHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest) error {
 	c = c.withDefaults()
 	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
 	epoch := req.MemberEpoch
 	switch {
-	case req.MemberID == "" && (req.Version >= 1 || epoch > 0 || epoch == leaves):
+	case req.MemberID == "" && (req.Version >= 1 || epoch > 0 || epoch == leaveEpoch):
 		return bad("MemberId can't be empty.")
 	case req.Group == "":
 		return bad("GroupId can't be empty.")
@@ -67,18 +67,18 @@ func (c Config) ValidateConsumerHeartbeat(req *kmsg.ConsumerGroupHeartbeatReques
 		return bad("TopicPartitions must be empty when (re-)joining.")
 	case epoch == 0 && req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil:
 		return bad("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.")
-	case epoch == leavesForAWhile && req.InstanceID == nil:
+	case epoch == staticLeaveEpoch && req.InstanceID == nil:
 		return bad("InstanceId can't be null.")
-	case epoch < leavesForAWhile:
-		return bad(fmt.Sprintf("MemberEpoch is less than %d.", leavesForAWhile))
+	case epoch < staticLeaveEpoch:
+		return bad(fmt.Sprintf("MemberEpoch is less than %d.", staticLeaveEpoch))
 	}
 	if req.ServerAssignor != nil && !slices.Contains(c.ConsumerAssignors, *req.ServerAssignor) {
-		return fmt.Errorf("%w: %q; there are %v", ErrUnsupportedAssignor, *req.ServerAssignor, c.ConsumerAssignors)
+		return fmt.Errorf("%w: %q; supported assignors are %v", ErrUnsupportedAssignor, *req.ServerAssignor, c.ConsumerAssignors)
 	}
 	return nil
 }
 
-// ConsumerGroupHeartbeat answers one ConsumerGroupHeartbeat (KIP-848): a member joins, goes on, or leaves.
+// ConsumerGroupHeartbeat handles a member's join, heartbeat or leave (KIP-848).
 func (s *Shard) ConsumerGroupHeartbeat(now time.Time, to ReplyTo, client RequestContext, req *kmsg.ConsumerGroupHeartbeatRequest) Effects {
 	var fx Effects
 	reply, err := s.consumerHeartbeat(now, client, req, &fx)
@@ -96,7 +96,7 @@ func (s *Shard) consumerHeartbeat(now time.Time, client RequestContext, req *kms
 	if req.MemberEpoch < 0 {
 		return s.consumerLeaves(now, req, fx)
 	}
-	b := &beat{s: s, now: now, client: client, req: req, fx: fx}
+	b := &heartbeatUpdate{s: s, now: now, client: client, req: req, fx: fx}
 	if err := b.findGroup(); err != nil {
 		return nil, err
 	}
@@ -121,7 +121,8 @@ func (s *Shard) consumerHeartbeat(now time.Time, client RequestContext, req *kms
 	return reply, nil
 }
 
-// consumerLeaves removes a member, or a static one for a while: then what it has stays its own until its session ends.
+// consumerLeaves removes a member. A static member that leaves temporarily keeps its partitions until its session
+// expires.
 func (s *Shard) consumerLeaves(now time.Time, req *kmsg.ConsumerGroupHeartbeatRequest, fx *Effects) (*ConsumerHeartbeatReply, error) {
 	g := s.replicated.consumers[req.Group]
 	if !g.exists() {
@@ -130,21 +131,21 @@ func (s *Shard) consumerLeaves(now time.Time, req *kmsg.ConsumerGroupHeartbeatRe
 	if _, err := g.checkMember(req.MemberID, req.InstanceID); err != nil {
 		return nil, err
 	}
-	if req.MemberEpoch == leavesForAWhile {
+	if req.MemberEpoch == staticLeaveEpoch {
 		current := g.currentOf(req.MemberID)
 		kept := ownership{}
 		for p := range eachPartition(current.Assigned) {
 			kept[p] = 0
 		}
-		s.writeCurrent(now, g, req.MemberID, &ConsumerCurrentValue{Epoch: leavesForAWhile, PreviousEpoch: current.Epoch, State: memberStable, Assigned: kept.list()}, 0, fx)
+		s.writeCurrent(now, g, req.MemberID, &ConsumerCurrentValue{Epoch: staticLeaveEpoch, PreviousEpoch: current.Epoch, State: memberStable, Assigned: kept.list()}, 0, fx)
 	} else {
-		s.removeConsumers(now, g, []string{req.MemberID}, leftSaying(nil), fx)
+		s.removeConsumers(now, g, []string{req.MemberID}, leaveRequested(nil), fx)
 	}
 	return &ConsumerHeartbeatReply{MemberID: req.MemberID, Epoch: req.MemberEpoch}, nil
 }
 
-// A beat is one heartbeat on its way: what the group will be when its records are replayed.
-type beat struct {
+// A heartbeatUpdate holds one heartbeat being processed, and the group state that its records will produce.
+type heartbeatUpdate struct {
 	s      *Shard
 	now    time.Time
 	client RequestContext
@@ -152,23 +153,23 @@ type beat struct {
 	fx     *Effects
 
 	g        *consumerGroup
-	id       string               // of the member, made here if the client has none
-	known    *ConsumerMemberValue // the member as it was; nil: it is new
-	replaced string               // id of the process whose place this one takes, or ""
-	member   *ConsumerMemberValue // the member as it will be
-	changed  bool                 // its subscription did
-	classic  *ClassicMember       // of one that speaks the classic protocol
-	converts func()               // takes leave of the classic group that becomes this one; nil: there is none
+	id       string               // member id; generated if the client sent none
+	known    *ConsumerMemberValue // previous state; nil for a new member
+	replaced string               // id of the static member being replaced, if any
+	member   *ConsumerMemberValue // new state
+	changed  bool                 // the subscription changed
+	classic  *ClassicMember       // set for a classic-protocol member
+	converts func()               // drops the classic group being converted, if any
 
-	epoch       int32 // the group's
+	epoch       int32 // group epoch
 	hash        int64
-	raise       bool // the group epoch is to rise
+	raise       bool // the group epoch must be bumped
 	targetEpoch int32
-	target      []TopicPartitions // the member's
+	target      []TopicPartitions // the member's target assignment
 }
 
-// findGroup finds the group, or makes one in place of what may give way to it.
-func (b *beat) findGroup() error {
+// findGroup finds or creates the consumer group, converting a classic group if allowed.
+func (b *heartbeatUpdate) findGroup() error {
 	b.g = b.s.replicated.consumers[b.req.Group]
 	if b.g.exists() {
 		return nil
@@ -177,7 +178,7 @@ func (b *beat) findGroup() error {
 		return ErrGroupIDNotFound
 	}
 	if b.g == nil {
-		b.g = newConsumerGroup(b.req.Group, nil) // the real one is made by its records
+		b.g = newConsumerGroup(b.req.Group, nil) // placeholder until its records are replayed
 	}
 	classic := b.s.group(b.now, b.req.Group)
 	switch {
@@ -191,8 +192,8 @@ func (b *beat) findGroup() error {
 	return b.s.upgrade(b.now, classic, b)
 }
 
-// findMember finds the member, by its instance id if it is a static one, and makes the checks of who it is.
-func (b *beat) findMember() error {
+// findMember finds the member, by instance id if it is static, and validates its identity.
+func (b *heartbeatUpdate) findMember() error {
 	g, req := b.g, b.req
 	b.id = req.MemberID
 	if b.id == "" {
@@ -203,7 +204,7 @@ func (b *beat) findMember() error {
 		owner, instance = g.instances[*req.InstanceID]
 	}
 	known, ok := g.members.Get(b.id)
-	if !ok && !instance && len(g.members.Newest()) >= b.s.config.ConsumerMaxSize || !b.room(known) {
+	if !ok && !instance && len(g.members.Newest()) >= b.s.config.ConsumerMaxSize || !b.fitsMemory(known) {
 		return ErrGroupMaxSizeReached
 	}
 	switch {
@@ -217,7 +218,7 @@ func (b *beat) findMember() error {
 		}
 	case instance:
 		known, ok = g.members.Get(owner)
-		if g.currentOf(owner).Epoch != leavesForAWhile && known.Classic == nil {
+		if g.currentOf(owner).Epoch != staticLeaveEpoch && known.Classic == nil {
 			if owner == b.id {
 				break // the same process rejoins, after it was fenced or its join response was lost
 			}
@@ -231,8 +232,8 @@ func (b *beat) findMember() error {
 	return nil
 }
 
-// room reports whether the memory bound admits the heartbeat. A known member is charged for its growth only.
-func (b *beat) room(known *ConsumerMemberValue) bool {
+// fitsMemory reports whether the memory limit admits the heartbeat. A known member is charged only for its growth.
+func (b *heartbeatUpdate) fitsMemory(known *ConsumerMemberValue) bool {
 	req := b.req
 	n := consumerMemberBytes("", &ConsumerMemberValue{
 		ClientID: b.client.ClientID, InstanceID: req.InstanceID, RackID: req.RackID,
@@ -246,9 +247,9 @@ func (b *beat) room(known *ConsumerMemberValue) bool {
 	return b.s.held.Admits(b.client.name(), n)
 }
 
-// checkEpoch refuses a member that is ahead of what is known of it, or behind. One step behind is the member that missed
-// its last answer, if it has nothing that it should not have.
-func (b *beat) checkEpoch() error {
+// checkEpoch fences a member with a wrong epoch. The previous epoch is accepted, as after a lost response, if the
+// member owns only assigned partitions.
+func (b *heartbeatUpdate) checkEpoch() error {
 	current := b.current()
 	epoch := b.req.MemberEpoch
 	switch {
@@ -268,15 +269,15 @@ func (b *beat) checkEpoch() error {
 	return nil
 }
 
-// current is what the member has, or the one whose place it takes.
-func (b *beat) current() *ConsumerCurrentValue {
+// current returns the current assignment of the member, or of the static member that it replaces.
+func (b *heartbeatUpdate) current() *ConsumerCurrentValue {
 	if b.replaced != "" {
 		return b.g.currentOf(b.replaced)
 	}
 	return b.g.currentOf(b.id)
 }
 
-func (b *beat) owned() map[kafka.TopicIDPartition]struct{} {
+func (b *heartbeatUpdate) owned() map[kafka.TopicIDPartition]struct{} {
 	owned := map[kafka.TopicIDPartition]struct{}{}
 	for _, t := range b.req.Topics {
 		for _, partition := range t.Partitions {
@@ -286,8 +287,8 @@ func (b *beat) owned() map[kafka.TopicIDPartition]struct{} {
 	return owned
 }
 
-// update takes over what the heartbeat says of the member, and writes it if it is new.
-func (b *beat) update() error {
+// update applies the heartbeat's fields to the member, and writes the member if it changed.
+func (b *heartbeatUpdate) update() error {
 	req := b.req
 	m := &ConsumerMemberValue{RebalanceTimeoutMs: req.RebalanceTimeoutMillis}
 	if b.known != nil {
@@ -295,7 +296,7 @@ func (b *beat) update() error {
 	}
 	m.ClientID, m.ClientHost, m.Classic = b.client.ClientID, b.client.ClientHost, b.classic
 	if b.classic != nil {
-		m.Regex, m.Assignor = nil, nil // it cannot say that it has any
+		m.Regex, m.Assignor = nil, nil // not part of the classic protocol
 	}
 	if req.InstanceID != nil {
 		m.InstanceID = req.InstanceID
@@ -349,7 +350,7 @@ func (b *beat) update() error {
 	}
 	if b.replaced != "" {
 		noteJoined(b.fx, b.g.id, b.id, b.client, ledger.StaticMemberRestart)
-		b.takePlace()
+		b.replaceStatic()
 	} else if b.known == nil || !sameMember(b.known, m) {
 		b.fx.Append(&ConsumerMemberRecord{Group: b.g.id, Member: b.id, Value: m})
 	}
@@ -374,8 +375,8 @@ func sameClassic(a, b *ClassicMember) bool {
 	})
 }
 
-// takePlace gives what a static member had to the process that came back under its instance id.
-func (b *beat) takePlace() {
+// replaceStatic transfers a static member's assignment to its new member id.
+func (b *heartbeatUpdate) replaceStatic() {
 	g := b.g
 	current := *g.currentOf(b.replaced)
 	current.Epoch, current.PreviousEpoch = 0, 0
@@ -390,7 +391,7 @@ func (b *beat) takePlace() {
 	)
 }
 
-// consumerTombstones remove a member.
+// consumerTombstones returns the records that remove a member.
 func consumerTombstones(group, member string) []Record {
 	return []Record{
 		&ConsumerCurrentRecord{Group: group, Member: member},
@@ -399,12 +400,11 @@ func consumerTombstones(group, member string) []Record {
 	}
 }
 
-// raiseEpoch lets the group epoch rise if the heartbeat, or the topics since the last one, changed what there is to
-// assign.
-func (b *beat) raiseEpoch() {
+// raiseEpoch bumps the group epoch if the subscriptions or the topic metadata changed.
+func (b *heartbeatUpdate) raiseEpoch() {
 	soft := b.s.softConsumer(b.g.id)
 	b.epoch, b.hash = b.g.groupEpoch()
-	if b.raise || soft.checked != b.s.image || soft.hash != b.hash { // the last: what it was raised for was not written
+	if b.raise || soft.checked != b.s.image || soft.hash != b.hash { // hashes differ after a failed write
 		hash := b.s.topicsHash(b.topics())
 		b.raise = b.raise || hash != b.hash
 		b.hash, soft.hash, soft.checked = hash, hash, b.s.image
@@ -419,8 +419,8 @@ func (b *beat) raiseEpoch() {
 	}
 }
 
-// topics are the names that the members subscribe to, this one as it will be.
-func (b *beat) topics() map[string]int {
+// topics counts subscribers by topic, including this heartbeat's change.
+func (b *heartbeatUpdate) topics() map[string]int {
 	change := map[string]*ConsumerMemberValue{b.id: b.member}
 	if b.replaced != "" && b.replaced != b.id {
 		change[b.replaced] = nil
@@ -428,8 +428,8 @@ func (b *beat) topics() map[string]int {
 	return b.g.topics(change, nil)
 }
 
-// topics counts the members by the topics they subscribe to, with some as they will be, nil if they will not be there,
-// and some regular expressions as they were just resolved.
+// topics counts subscribers by topic. change overrides members (nil removes one), and resolved overrides regular
+// expression results.
 func (g *consumerGroup) topics(change map[string]*ConsumerMemberValue, resolved map[string][]string) map[string]int {
 	counts := make(map[string]int, len(g.byTopic))
 	for topic, n := range g.byTopic {
@@ -467,8 +467,8 @@ func (g *consumerGroup) topics(change map[string]*ConsumerMemberValue, resolved 
 	return counts
 }
 
-// assignors counts the members by the assignor they prefer, this one as it will be.
-func (b *beat) assignors() map[string]int {
+// assignors counts members by preferred assignor, including this heartbeat's change.
+func (b *heartbeatUpdate) assignors() map[string]int {
 	counts := map[string]int{}
 	for name, n := range b.g.assignors {
 		counts[name] = n
@@ -482,8 +482,10 @@ func (b *beat) assignors() map[string]int {
 	return counts
 }
 
-// preferred is the assignor that most members prefer; of several the first that is configured, and so of none.
-func (b *beat) preferred(counts map[string]int) string { return b.s.config.preferred(counts) }
+// preferred returns the assignor with the most votes. Ties go to the first configured one.
+func (b *heartbeatUpdate) preferred(counts map[string]int) string {
+	return b.s.config.preferred(counts)
+}
 
 func (c *Config) preferred(counts map[string]int) string {
 	best := c.ConsumerAssignors[0]
@@ -495,15 +497,15 @@ func (c *Config) preferred(counts map[string]int) string {
 	return best
 }
 
-// targetDue says whether the group epoch asks for a new target, and the last is old enough.
+// targetDue reports whether the target is behind epoch and the assignment interval has elapsed.
 func (s *Shard) targetDue(now time.Time, g *consumerGroup, epoch int32) bool {
 	target, at := g.targetEpoch()
-	since := now.UnixMilli() - at // below zero: by the clock of another coordinator
+	since := now.UnixMilli() - at // negative if the previous coordinator's clock was ahead
 	return epoch > target && (at == 0 || since < 0 || since >= s.consumerSettings(g.id).AssignmentInterval.Milliseconds())
 }
 
-// assign works out a new target if one is due.
-func (b *beat) assign() {
+// assign computes a new target assignment if one is due.
+func (b *heartbeatUpdate) assign() {
 	b.targetEpoch, _ = b.g.targetEpoch()
 	b.target = b.g.targetOf(b.id)
 	if b.replaced != "" {
@@ -532,15 +534,15 @@ func (b *beat) assign() {
 		}
 		b.fx.Append(&ConsumerTargetMemberRecord{Group: b.g.id, Member: id, Value: v})
 	}
-	// The target of a large group may not fit in one batch. A part of it does no harm: its epoch is written last, so it is
-	// worked out again, and no target gives a member what another still has. Half a conversion would.
+	// A large target may span batches. A partial write is safe: the epoch comes last, so the target is recomputed, and
+	// reconciliation never assigns an owned partition. A group conversion must stay atomic.
 	b.fx.Splittable = b.converts == nil
 	b.target, b.targetEpoch = target[b.id], b.epoch
 	b.fx.Append(&ConsumerTargetRecord{Group: b.g.id, Value: &ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()}})
 }
 
-// reconcile lets the member take its step, and makes the answer.
-func (b *beat) reconcile() *ConsumerHeartbeatReply {
+// reconcile moves the member one step towards its target and builds the reply.
+func (b *heartbeatUpdate) reconcile() *ConsumerHeartbeatReply {
 	g, req := b.g, b.req
 	settings := b.s.consumerSettings(g.id)
 	current := b.current()
@@ -571,9 +573,9 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 	if b.classic != nil {
 		session, rebalance = millis(b.classic.SessionTimeoutMs), 0
 	} else {
-		clocks := b.s.clocksOf(g.id, b.id)
-		b.s.soft.timers.stop(&clocks.join)
-		b.s.soft.timers.stop(&clocks.sync)
+		timers := b.s.timersOf(g.id, b.id)
+		b.s.soft.timers.stop(&timers.join)
+		b.s.soft.timers.stop(&timers.sync)
 	}
 	if next != current {
 		b.s.writeCurrent(b.now, g, b.id, next, rebalance, b.fx)
@@ -589,7 +591,7 @@ func (b *beat) reconcile() *ConsumerHeartbeatReply {
 	return reply
 }
 
-// subscriptionOf says by a topic's id whether a member subscribes to it.
+// subscriptionOf returns a function that reports whether m subscribes to a topic id.
 func (s *Shard) subscriptionOf(g *consumerGroup, m *ConsumerMemberValue) func(topic [16]byte) bool {
 	var matched []string
 	if regex := deref(m.Regex); regex != "" {
@@ -610,11 +612,11 @@ func (s *Shard) subscriptionOf(g *consumerGroup, m *ConsumerMemberValue) func(to
 	}
 }
 
-// writeCurrent writes what a member has from now on. While it has something to let go of, the time for that runs; 0: not
-// here, for a member of the classic protocol has to join within its time.
+// writeCurrent writes a member's assignment and starts its revocation timer if needed. rebalanceTimeout is 0 for
+// classic members, which use the join timer.
 func (s *Shard) writeCurrent(now time.Time, g *consumerGroup, id string, v *ConsumerCurrentValue, rebalanceTimeout time.Duration, fx *Effects) {
 	fx.Append(&ConsumerCurrentRecord{Group: g.id, Member: id, Value: v})
 	if v.State == memberUnrevoked && rebalanceTimeout > 0 {
-		s.startRebalanceClock(now, g.id, id, v.Epoch, rebalanceTimeout)
+		s.startRebalanceTimer(now, g.id, id, v.Epoch, rebalanceTimeout)
 	}
 }

@@ -20,68 +20,67 @@ func (s *Shard) consumerSettings(group string) ConsumerSettings {
 	return s.config.ConsumerSettings(s.image, group)
 }
 
-// A softConsumer is the soft state of a consumer group.
+// A softConsumer is the unreplicated state of a consumer group.
 type softConsumer struct {
-	clocks  map[string]*consumerClocks // by member id
-	checked *metadata.Image            // the one that the group's topics were last compared with, and what they looked like
+	timers  map[string]*memberTimers // by member id
+	checked *metadata.Image          // the image from which hash was computed
 	hash    int64
 	regexes regexRefresh
 	expiry  nextExpiry
 }
 
-// The consumerClocks of a member are its session, and the times it has for what it must do.
-type consumerClocks struct {
+// memberTimers holds the timers of one consumer group member.
+type memberTimers struct {
 	session, rebalance timer
-	join, sync         timer // of a member that speaks the classic protocol: to join when told to, to sync when it has joined
+	join, sync         timer // classic-protocol members only
 }
 
 func (s *Shard) softConsumer(group string) *softConsumer {
 	c := s.soft.consumers[group]
 	if c == nil {
-		c = &softConsumer{clocks: map[string]*consumerClocks{}}
+		c = &softConsumer{timers: map[string]*memberTimers{}}
 		s.soft.consumers[group] = c
 	}
 	return c
 }
 
-func (s *Shard) clocksOf(group, member string) *consumerClocks {
+func (s *Shard) timersOf(group, member string) *memberTimers {
 	c := s.softConsumer(group)
-	clocks := c.clocks[member]
-	if clocks == nil {
-		clocks = &consumerClocks{}
-		c.clocks[member] = clocks
+	timers := c.timers[member]
+	if timers == nil {
+		timers = &memberTimers{}
+		c.timers[member] = timers
 	}
-	return clocks
+	return timers
 }
 
 func (s *Shard) restartConsumerSession(now time.Time, group, member string, timeout time.Duration) {
-	s.startFence(now, &s.clocksOf(group, member).session, group, member, timeout, fellSilent)
+	s.startFence(now, &s.timersOf(group, member).session, group, member, timeout, sessionExpired)
 }
 
-// A nextExpiry is when the first session of a group ends, unless its member is heard of before.
+// A nextExpiry caches the earliest session deadline of a group.
 type nextExpiry struct {
 	at       time.Time
 	lookedAt time.Time
-	called   int // members that were told to come then
+	called   int // members scheduled to heartbeat after it
 }
 
-// Members are called this long after a session ends, and this far apart, so that they do not all come at once.
+// Early heartbeats are scheduled callMargin after a session deadline, spread callSpacing apart.
 const (
 	callMargin  = 25 * time.Millisecond
 	callSpacing = 200 * time.Microsecond
 )
 
-// nextHeartbeat is when a member is to send its next heartbeat: after the group's interval, or, if a silent member will be
-// removed before that, just after the removal. A coordinator can hand out partitions only in answers to heartbeats; this
-// way those of a dead member do not lie idle for up to another interval, at the cost of one early heartbeat each.
+// nextHeartbeat returns a member's next heartbeat interval. If another member's session expires sooner than interval,
+// it ends just after that, because partitions can be reassigned only in heartbeat responses.
 func (s *Shard) nextHeartbeat(now time.Time, g *consumerGroup, interval time.Duration) time.Duration {
 	soft := s.softConsumer(g.id)
 	e := &soft.expiry
-	if now.Sub(e.lookedAt) >= interval/4 { // not at each heartbeat: it takes a look at every member
+	if now.Sub(e.lookedAt) >= interval/4 { // cached, because it scans all members
 		var first time.Time
-		for id, clocks := range soft.clocks {
-			if _, member := g.members.Get(id); member && clocks.session.running() && (first.IsZero() || clocks.session.at.Before(first)) {
-				first = clocks.session.at
+		for id, timers := range soft.timers {
+			if _, member := g.members.Get(id); member && timers.session.running() && (first.IsZero() || timers.session.at.Before(first)) {
+				first = timers.session.at
 			}
 		}
 		if !first.Equal(e.at) {
@@ -97,10 +96,10 @@ func (s *Shard) nextHeartbeat(now time.Time, g *consumerGroup, interval time.Dur
 	return min(until+callMargin+time.Duration(e.called)*callSpacing, interval)
 }
 
-// startRebalanceClock gives a member time to let go of partitions. It is not stopped when the member has: when it runs
-// out it looks.
-func (s *Shard) startRebalanceClock(now time.Time, group, member string, epoch int32, timeout time.Duration) {
-	t := &s.clocksOf(group, member).rebalance
+// startRebalanceTimer starts a member's revocation timeout. The timer is never stopped; it checks the member's state
+// when it fires.
+func (s *Shard) startRebalanceTimer(now time.Time, group, member string, epoch int32, timeout time.Duration) {
+	t := &s.timersOf(group, member).rebalance
 	t.fire = func(s *Shard, now time.Time, fx *Effects) {
 		g := s.replicated.consumers[group]
 		if g == nil {
@@ -109,34 +108,34 @@ func (s *Shard) startRebalanceClock(now time.Time, group, member string, epoch i
 		current := g.currentOf(member)
 		late := current.State == memberUnrevoked && current.Epoch == epoch
 		if late || g.currents.Unsettled(member) {
-			s.soft.timers.set(t, now.Add(timeout)) // in case that what it did, or its removal, is not committed
+			s.soft.timers.set(t, now.Add(timeout)) // check again in case the pending write is reverted
 		}
 		if late {
-			s.fenceConsumer(now, group, member, tooSlowTo("give up partitions", timeout), fx)
+			s.fenceConsumer(now, group, member, rebalanceTimedOut("give up partitions", timeout), fx)
 		}
 	}
 	s.soft.timers.set(t, now.Add(timeout))
 }
 
-// startFence removes a member when a time has run out.
+// startFence sets t to remove the member after the timeout.
 func (s *Shard) startFence(now time.Time, t *timer, group, member string, after time.Duration, why func(time.Duration) departure) {
 	t.fire = func(s *Shard, now time.Time, fx *Effects) { s.fenceConsumer(now, group, member, why(after), fx) }
 	s.soft.timers.set(t, now.Add(after))
 }
 
-func (s *Shard) stopClocks(group, member string) {
+func (s *Shard) stopTimers(group, member string) {
 	soft := s.soft.consumers[group]
 	if soft == nil {
 		return
 	}
-	if clocks := soft.clocks[member]; clocks != nil {
-		s.soft.timers.stop(&clocks.session)
-		s.soft.timers.stop(&clocks.rebalance)
-		s.soft.timers.stop(&clocks.join)
-		s.soft.timers.stop(&clocks.sync)
-		delete(soft.clocks, member)
+	if timers := soft.timers[member]; timers != nil {
+		s.soft.timers.stop(&timers.session)
+		s.soft.timers.stop(&timers.rebalance)
+		s.soft.timers.stop(&timers.join)
+		s.soft.timers.stop(&timers.sync)
+		delete(soft.timers, member)
 	}
-	if len(soft.clocks) == 0 && !s.replicated.consumers[group].exists() {
+	if len(soft.timers) == 0 && !s.replicated.consumers[group].exists() {
 		delete(s.soft.consumers, group)
 	}
 }
@@ -146,20 +145,20 @@ func (s *Shard) forgetConsumer(group string) {
 	if soft == nil {
 		return
 	}
-	for member := range soft.clocks {
-		s.stopClocks(group, member)
+	for member := range soft.timers {
+		s.stopTimers(group, member)
 	}
 	delete(s.soft.consumers, group)
 }
 
-// consumersLoaded starts the clocks of all members, as if each had just been heard of.
+// consumersLoaded starts a full session for every member.
 func (s *Shard) consumersLoaded(now time.Time) {
 	for _, id := range sortedKeys(s.replicated.consumers) {
-		s.startConsumerClocks(now, id)
+		s.startConsumerTimers(now, id)
 	}
 }
 
-func (s *Shard) startConsumerClocks(now time.Time, id string) {
+func (s *Shard) startConsumerTimers(now time.Time, id string) {
 	g := s.replicated.consumers[id]
 	if !g.exists() {
 		return
@@ -169,24 +168,24 @@ func (s *Shard) startConsumerClocks(now time.Time, id string) {
 		s.restartConsumerSession(now, id, member, timeout)
 		m, _ := g.members.Get(member)
 		if current := g.currentOf(member); current.State == memberUnrevoked && m.Classic == nil {
-			s.startRebalanceClock(now, id, member, current.Epoch, millis(m.RebalanceTimeoutMs))
+			s.startRebalanceTimer(now, id, member, current.Epoch, millis(m.RebalanceTimeoutMs))
 		}
 	}
 }
 
-// fenceConsumer removes a member that fell silent, or did not let go in time.
+// fenceConsumer removes a member after a session or rebalance timeout.
 func (s *Shard) fenceConsumer(now time.Time, group, member string, why departure, fx *Effects) {
 	g := s.replicated.consumers[group]
 	m, ok := g.member(member)
 	if !ok && (g == nil || !g.members.Unsettled(member)) {
-		s.stopClocks(group, member) // its first record failed, or it left
+		s.stopTimers(group, member) // its first record failed, or it left
 		return
 	}
 	timeout := s.consumerSettings(group).SessionTimeout
 	if ok && m.Classic != nil {
 		timeout = millis(m.Classic.SessionTimeoutMs)
 	}
-	s.restartConsumerSession(now, group, member, timeout) // in case that its removal fails
+	s.restartConsumerSession(now, group, member, timeout) // retries the removal if its write fails
 	if !ok {
 		return
 	}
@@ -200,9 +199,8 @@ func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
 	return g.members.Get(id)
 }
 
-// removeConsumers removes members: what they had is free. Their clocks run on, for the write may fail and they be there
-// again; one that runs out later finds nobody. If only members of the classic protocol are left, the group may
-// become a classic one.
+// removeConsumers removes members and frees their partitions, and downgrades the group if only classic members remain.
+// Their timers keep running in case the write is reverted.
 func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []string, why departure, fx *Effects) {
 	actor := ""
 	for _, id := range members {
@@ -241,7 +239,7 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	}
 }
 
-// deleteConsumer writes the end of a group without members.
+// deleteConsumer writes tombstones for all records of a group.
 func (s *Shard) deleteConsumer(g *consumerGroup, fx *Effects) {
 	for _, member := range sortedKeys(g.currents.Newest()) {
 		fx.Append(&ConsumerCurrentRecord{Group: g.id, Member: member})
@@ -263,17 +261,17 @@ func (s *Shard) deleteConsumer(g *consumerGroup, fx *Effects) {
 	}
 	fx.Append(&ConsumerGroupRecord{Group: g.id})
 	if soft := s.soft.consumers[g.id]; soft != nil {
-		for member := range soft.clocks {
+		for member := range soft.timers {
 			if g.members.Unsettled(member) {
-				return // it may be there again, and its clock with it; else that runs out and finds nobody
+				return // keep the timers: the member's removal may be reverted
 			}
 		}
 	}
 	s.forgetConsumer(g.id)
 }
 
-// topicsHash says what the topics of a group look like: it changes when one of them is made or deleted, grows, or moves
-// to other racks. It is only compared with itself. 0: there is none.
+// topicsHash returns a hash that changes when one of the topics is created, deleted, expanded or moved to other racks.
+// It is 0 if none exists, and need not match Kafka's hash.
 func (s *Shard) topicsHash(names map[string]int) int64 {
 	h := fnv.New64a()
 	some := false
@@ -289,7 +287,7 @@ func (s *Shard) topicsHash(names map[string]int) int64 {
 	return int64(h.Sum64())
 }
 
-// topicHash is worked out once for each image: it looks at every partition, and is wanted at every join of every group.
+// topicHash returns a topic's hash. It is cached per image, because it scans all partitions and every join needs it.
 func (s *Shard) topicHash(topic *metadata.Topic) []byte {
 	if sum, ok := s.topicHashes[topic.ID]; ok {
 		return sum
@@ -307,7 +305,7 @@ func (s *Shard) topicHash(topic *metadata.Topic) []byte {
 	return s.topicHashes[topic.ID]
 }
 
-// partitionRacks are the racks that have a replica of a partition, sorted.
+// partitionRacks returns the sorted racks of a partition's replicas.
 func (s *Shard) partitionRacks(id kafka.TopicIDPartition) []string {
 	if topic, ok := s.image.TopicByID(id.TopicID); ok {
 		if p, ok := topic.Partition(id.Partition); ok {
@@ -328,7 +326,7 @@ func (s *Shard) racksOf(replicas []int32) []string {
 	return slices.Compact(racks)
 }
 
-// newTarget works out who is to get what.
+// newTarget computes the target assignment, by member id.
 func (s *Shard) newTarget(g *consumerGroup, members map[string]*ConsumerMemberValue, assignor string, had func(id string) []TopicPartitions) map[string][]TopicPartitions {
 	partitions := map[[16]byte]int32{}
 	resolve := func(name string) ([16]byte, bool) {
@@ -356,8 +354,8 @@ func (s *Shard) newTarget(g *consumerGroup, members map[string]*ConsumerMemberVa
 	all := make([]assignee, len(ids))
 	for i, id := range ids {
 		m := members[id]
-		a := assignee{id: id, instanceID: m.InstanceID, had: had(id)}
-		if racks[deref(m.RackID)] { // one without a broker is as good as none
+		a := assignee{id: id, instanceID: m.InstanceID, previous: had(id)}
+		if racks[deref(m.RackID)] { // ignore racks without a broker
 			a.rack = deref(m.RackID)
 		}
 		for _, name := range m.Topics {

@@ -2,14 +2,14 @@ package group
 
 import "github.com/stelelog/stele/internal/kafka"
 
-// checkConsumerCommitter decides whether a commit comes from a member of a consumer group as it is now. One of an earlier
-// epoch counts for partitions that the member had in that epoch, and still has (KIP-1251).
+// checkConsumerCommitter validates the member and epoch of a commit. An earlier epoch is accepted for partitions that
+// the member has owned since that epoch (KIP-1251).
 func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 	if c.generation < 0 && len(g.members.Newest()) == 0 {
 		return nil // an administrator
 	}
 	if c.transactional && c.generation < 0 && c.memberID == "" && c.instanceID == nil {
-		return nil // producers of before KIP-447 say nothing of the member
+		return nil // producers before KIP-447 send no group metadata
 	}
 	m, ok := g.members.Get(c.memberID)
 	if !ok && mutantStrangerCommits {
@@ -50,7 +50,7 @@ func (s *Shard) checkConsumerCommitter(g *consumerGroup, c committer) error {
 	return nil
 }
 
-// checkFetcher refuses a member of a consumer group that is not what it says.
+// checkFetcher validates the member id and epoch of an OffsetFetch in a consumer group.
 func (s *Shard) checkFetcher(req FetchRequest) error {
 	g := s.replicated.consumers[req.Group]
 	if req.From == nil || !g.exists() || req.From.MemberID == nil && req.From.Epoch < 0 {

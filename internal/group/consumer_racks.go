@@ -8,11 +8,10 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// alignRacks lets members exchange partitions of the same topic wherever more of them then have a replica in their
-// member's rack, so that they can be read there (KIP-392). How many partitions of a topic a member has does not change:
-// balance comes first, then racks, then stickiness, as in the clients' assignors (KIP-881).
+// alignRacks swaps partitions of the same topic between members to increase rack locality (KIP-392). Partition counts
+// do not change: the priorities are balance, racks, stickiness, as in KIP-881.
 //
-// With copartitioned, topics that were dealt out alike stay so: joins rely on it under the range assignor.
+// With copartitioned, topics with identical assignments stay identical, as joins under the range assignor require.
 func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racksOf func(kafka.TopicIDPartition) []string) {
 	if !slices.ContainsFunc(members, func(m assignee) bool { return m.rack != "" }) {
 		return
@@ -22,15 +21,15 @@ func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racks
 		for p := range set {
 			owners[p] = i
 		}
-		for p := range eachPartition(members[i].had) {
-			if _, still := set[p]; still && !copartitioned { // range depends on nothing that was
+		for p := range eachPartition(members[i].previous) {
+			if _, still := set[p]; still && !copartitioned { // the range assignor is not sticky
 				kept[p] = true
 			}
 		}
 	}
 	for _, topics := range bundles(owners, copartitioned) {
 		x := rackExchange{members: members, target: target, topics: topics, byKey: map[string]*rackClass{}}
-		for _, stays := range []bool{true, false} { // what moves anyway comes last, and so is exchanged first
+		for _, stays := range []bool{true, false} { // partitions that move anyway are pushed last and swapped first
 			for _, partition := range topics[0].Partitions {
 				if p := (kafka.TopicIDPartition{TopicID: topics[0].TopicID, Partition: partition}); kept[p] == stays {
 					x.put(holding{owners[p], partition}, commonRacks(topics, partition, racksOf))
@@ -42,7 +41,7 @@ func alignRacks(members []assignee, target []ownedSet, copartitioned bool, racks
 	}
 }
 
-// bundles are the topics whose partitions of one number are to stay together.
+// bundles groups the topics whose equally numbered partitions must stay on one member.
 func bundles(owners map[kafka.TopicIDPartition]int, copartitioned bool) map[string][]TopicPartitions {
 	all := map[string][]TopicPartitions{}
 	for _, t := range listOf(owners) {
@@ -59,7 +58,7 @@ func bundles(owners map[kafka.TopicIDPartition]int, copartitioned bool) map[stri
 	return all
 }
 
-// commonRacks are the racks in which each of the topics has a replica of the partition.
+// commonRacks returns the racks that hold a replica of the partition in every topic.
 func commonRacks(topics []TopicPartitions, partition int32, racksOf func(kafka.TopicIDPartition) []string) []string {
 	common := slices.Clone(racksOf(kafka.TopicIDPartition{TopicID: topics[0].TopicID, Partition: partition}))
 	for _, t := range topics[1:] {
@@ -69,7 +68,7 @@ func commonRacks(topics []TopicPartitions, partition int32, racksOf func(kafka.T
 	return common
 }
 
-// A rackExchange is the work on one bundle of topics. It compares classes, of which there are few, not partitions.
+// A rackExchange swaps partitions within one bundle. It compares the few rack classes instead of all partitions.
 type rackExchange struct {
 	members []assignee
 	target  []ownedSet
@@ -78,7 +77,7 @@ type rackExchange struct {
 	byKey   map[string]*rackClass
 }
 
-// A rackClass is the partitions that have replicas in the same racks, and members in one rack.
+// A rackClass groups the partitions that have the same replica racks and the same owner rack.
 type rackClass struct {
 	rack     string
 	replicas []string
@@ -109,7 +108,7 @@ func (x *rackExchange) put(h holding, replicas []string) {
 	c.held = append(c.held, h)
 }
 
-// improve makes the exchanges by which one member gains a partition in its rack and the other loses none, and says whether
+// improve performs the swaps that make one partition rack-local without making the other remote, and reports whether
 // there were any.
 func (x *rackExchange) improve() (improved bool) {
 	for _, a := range x.classes {

@@ -130,7 +130,7 @@ func TestC035_random_members(t *testing.T) {
 				}
 				m.joined, m.owned, m.assigned = false, nil, nil
 			case n < 83 && m.joined:
-				m.epoch = leaves
+				m.epoch = leaveEpoch
 				m.heartbeat(r, false)
 				m.joined = false
 			case n < 90:

@@ -2,26 +2,27 @@ package group
 
 import "github.com/stelelog/stele/internal/kafka"
 
-// A reconciliation is one member's step from what it has towards its target.
+// A reconciliation computes one step from a member's current assignment towards its target.
 type reconciliation struct {
 	member      string
 	current     *ConsumerCurrentValue
 	target      []TopicPartitions
 	targetEpoch int32
-	// owned is what the member says it has; ownedKnown is false when it says nothing, which acknowledges nothing.
+	// owned is the set that the member reported. If ownedKnown is false, it reported none and acknowledges no
+	// revocation.
 	owned      map[kafka.TopicIDPartition]struct{}
 	ownedKnown bool
-	// subscribed says whether the member subscribes to a topic that exists; changed, that its subscription is
-	// another than at its last heartbeat.
+	// subscribed reports whether the member subscribes to an existing topic. changed is set if this heartbeat changed
+	// the subscription.
 	subscribed func(topic [16]byte) bool
 	changed    bool
 	owner      func(kafka.TopicIDPartition) (string, bool)
 }
 
-// next is what the member has from now on: the same value when nothing changes.
+// next returns the member's new assignment, or r.current if nothing changes.
 //
-// A partition goes to its new owner only when the old one has let go of it, by saying so, by leaving, or by being
-// removed for its silence. A member's epoch rises only when it has nothing left to let go of.
+// A partition is assigned only after its previous owner has revoked it or left the group. The member epoch advances
+// only when nothing remains to revoke.
 func (r *reconciliation) next() *ConsumerCurrentValue {
 	c := r.current
 	switch c.State {
@@ -44,7 +45,7 @@ func (r *reconciliation) next() *ConsumerCurrentValue {
 	return r.compute()
 }
 
-// meets says whether the member may still have one of these partitions.
+// meets reports whether the member may still own any of the partitions.
 func (r *reconciliation) meets(partitions ownership) bool {
 	if !r.ownedKnown {
 		return true
@@ -57,7 +58,7 @@ func (r *reconciliation) meets(partitions ownership) bool {
 	return false
 }
 
-// drop takes away what is outside the subscription, at once and in the same epoch.
+// drop revokes partitions of unsubscribed topics without changing the member epoch.
 func (r *reconciliation) drop() *ConsumerCurrentValue {
 	c := r.current
 	keep, revoke := ownership{}, ownership{}
@@ -113,7 +114,7 @@ func (r *reconciliation) compute() *ConsumerCurrentValue {
 	return r.changedTo(&ConsumerCurrentValue{Epoch: r.targetEpoch, State: state, Assigned: keep.list()})
 }
 
-// changedTo gives next, or what there is if that says the same.
+// changedTo returns next, or r.current if the two are equivalent.
 func (r *reconciliation) changedTo(next *ConsumerCurrentValue) *ConsumerCurrentValue {
 	c := r.current
 	next.PreviousEpoch = c.Epoch

@@ -29,26 +29,26 @@ type ConsumerGroupRecord struct {
 	Value *ConsumerGroupValue
 }
 
-// A ConsumerGroupValue is the epoch of a group, and what the topics its members subscribe to looked like then.
+// A ConsumerGroupValue holds the group epoch and the hash of the subscribed topics' metadata.
 type ConsumerGroupValue struct {
 	Epoch        int32 `json:"epoch"`
-	MetadataHash int64 `json:"metadataHash,omitzero" kafka:"tag=0"` // 0: of no topic, or written before 4.1
+	MetadataHash int64 `json:"metadataHash,omitzero" kafka:"tag=0"` // 0 without topics, or before Kafka 4.1
 }
 
-// A ConsumerPartitionsRecord is what versions up to 4.0 remembered of topics. Its value is not read, and only its
-// tombstone is ever written.
+// A ConsumerPartitionsRecord is the topic metadata record of Kafka 4.0 and earlier. Stele ignores its value and writes
+// only its tombstone.
 type ConsumerPartitionsRecord struct {
 	Group   string
 	Present bool
 }
 
-// A ConsumerMemberRecord sets, or with a nil Value removes, what a member of a consumer group has said of itself.
+// A ConsumerMemberRecord sets, or with a nil Value removes, a member's metadata.
 type ConsumerMemberRecord struct {
 	Group, Member string
 	Value         *ConsumerMemberValue
 }
 
-// A ConsumerMemberValue is what a member subscribes to, and who it is.
+// A ConsumerMemberValue holds a member's identity and subscription.
 type ConsumerMemberValue struct {
 	InstanceID         *string        `json:"instanceId"`
 	RackID             *string        `json:"rackId"`
@@ -58,16 +58,16 @@ type ConsumerMemberValue struct {
 	Regex              *string        `json:"subscribedTopicRegex"` // nil or "": none
 	RebalanceTimeoutMs int32          `json:"rebalanceTimeoutMs"`
 	Assignor           *string        `json:"serverAssignor"`
-	Classic            *ClassicMember `json:"classicMemberMetadata" kafka:"tag=0"` // nil: it speaks the consumer protocol
+	Classic            *ClassicMember `json:"classicMemberMetadata" kafka:"tag=0"` // nil for a KIP-848 client
 }
 
-// A ClassicMember is what a member of a consumer group that speaks the classic protocol has said beside.
+// A ClassicMember holds the additional metadata of a classic-protocol member in a consumer group.
 type ClassicMember struct {
 	SessionTimeoutMs int32             `json:"sessionTimeoutMs"`
 	Protocols        []ClassicProtocol `json:"supportedProtocols"`
 }
 
-// A ClassicProtocol is one of its assignors with the subscription that it goes with.
+// A ClassicProtocol is a client-side assignor's name and its encoded subscription.
 type ClassicProtocol struct {
 	Name     string `json:"name"`
 	Metadata []byte `json:"metadata"`
@@ -79,13 +79,13 @@ type ConsumerTargetRecord struct {
 	Value *ConsumerTargetValue
 }
 
-// A ConsumerTargetValue says for which group epoch the target was worked out, and when.
+// A ConsumerTargetValue holds the group epoch and time at which the target was computed.
 type ConsumerTargetValue struct {
 	Epoch     int32 `json:"assignmentEpoch"`
-	Timestamp int64 `json:"assignmentTimestamp,omitzero" kafka:"tag=0"` // milliseconds; 0: not known, and then the next one need not wait
+	Timestamp int64 `json:"assignmentTimestamp,omitzero" kafka:"tag=0"` // Unix ms; 0 if unknown
 }
 
-// A ConsumerTargetMemberRecord sets, or with a nil Value removes, what one member is to get.
+// A ConsumerTargetMemberRecord sets, or with a nil Value removes, a member's target assignment.
 type ConsumerTargetMemberRecord struct {
 	Group, Member string
 	Value         *ConsumerTargetMemberValue
@@ -96,13 +96,13 @@ type ConsumerTargetMemberValue struct {
 	Partitions []TopicPartitions `json:"topicPartitions"`
 }
 
-// A ConsumerCurrentRecord sets, or with a nil Value removes, what one member has.
+// A ConsumerCurrentRecord sets, or with a nil Value removes, a member's current assignment.
 type ConsumerCurrentRecord struct {
 	Group, Member string
 	Value         *ConsumerCurrentValue
 }
 
-// A ConsumerCurrentValue is what one member has, and how far it is on its way to the target.
+// A ConsumerCurrentValue holds a member's epoch, reconciliation state and partitions.
 type ConsumerCurrentValue struct {
 	Epoch         int32             `json:"memberEpoch"`
 	PreviousEpoch int32             `json:"previousMemberEpoch"`
@@ -111,20 +111,20 @@ type ConsumerCurrentValue struct {
 	Revoking      []TopicPartitions `json:"partitionsPendingRevocation"`
 }
 
-// States of a member's assignment, as they are written.
+// Reconciliation states, with their stored values.
 const (
 	memberStable     int8 = 0
 	memberUnrevoked  int8 = 1
 	memberUnreleased int8 = 2
 )
 
-// known is false for a state that a later version wrote.
+// known reports whether this version recognizes the state.
 func (v *ConsumerCurrentValue) known() bool {
 	return v.State >= memberStable && v.State <= memberUnreleased
 }
 
-// TopicPartitions are partitions of one topic, sorted. Epochs, unless nil, are as many: in which epoch of the member
-// each was assigned to it.
+// TopicPartitions lists sorted partitions of one topic. Epochs, if not nil, has the member epoch in which each was
+// assigned.
 type TopicPartitions struct {
 	TopicID    kafka.UUID `json:"topicId"`
 	Partitions []int32    `json:"partitions"`
@@ -137,7 +137,7 @@ type ConsumerRegexRecord struct {
 	Value        *ConsumerRegexValue
 }
 
-// A ConsumerRegexValue is the topics that matched.
+// A ConsumerRegexValue lists the topics that a regular expression matched.
 type ConsumerRegexValue struct {
 	Topics    []string `json:"topics"`    // sorted
 	Version   int64    `json:"version"`   // offset of the metadata image

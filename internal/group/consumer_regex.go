@@ -13,43 +13,43 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// regexPause is how long what the regular expressions of a group matched is good for at least.
+// regexPause is the minimum time between resolutions of a group's regular expressions.
 const regexPause = 10 * time.Second
 
-// A regexRefresh is what is known of the last time that a group's regular expressions were resolved.
+// A regexRefresh tracks the last resolution of a group's regular expressions.
 type regexRefresh struct {
 	running bool
 	at      time.Time
-	topics  *metadata.Image // as of which
+	topics  *metadata.Image // the image that was used
 }
 
-// A regexJob asks which topics the regular expressions of a group match. It is run beside the shard.
+// A regexJob resolves a group's regular expressions in the background.
 type regexJob struct {
 	group       string
 	regexes     []string
-	mayDescribe func(topic string) bool // the client's at whose heartbeat the job was made; nil: it may all
+	mayDescribe func(topic string) bool // ACL check of the triggering client; nil allows all
 	image       *metadata.Image
 }
 
-// A RegexResult is what the regular expressions of a group matched: the outcome of an effect's work beside the shard.
+// A RegexResult is the result of resolving a group's regular expressions; pass it to RegexesResolved.
 type RegexResult struct {
 	group  string
 	image  *metadata.Image
 	topics map[string][]string
 }
 
-// maxRegexSize bounds a regular expression with its repetitions written out, and so the time that one name takes to match.
+// maxRegexSize limits an expression's size with repetitions expanded, which bounds its matching time.
 const maxRegexSize = 100_000
 
-// beyondASCII finds what can make a class wide. The parser folds the case of such a class rune by rune, milliseconds for
-// each, and no topic's name has these characters.
+// beyondASCII matches syntax for non-ASCII classes. Case-folding one takes the parser milliseconds, and topic names are
+// ASCII.
 var beyondASCII = regexp.MustCompile(`[^\x00-\x7f]|\\x\{|\\[pP]`)
 
 const maxBeyondASCII = 32
 
-var errRegexTooLarge = errors.New("it is too large")
+var errRegexTooLarge = errors.New("the expression is too large")
 
-// checkRegex says what is wrong with a regular expression. It compiles nothing, so it is cheap enough for the shard.
+// checkRegex validates an expression without compiling it, so it is cheap enough for the shard's goroutine.
 func checkRegex(text string) error {
 	if len(text) > math.MaxInt16 { // it is part of a record's key
 		return errRegexTooLarge
@@ -64,7 +64,7 @@ func checkRegex(text string) error {
 	return err
 }
 
-// regexSize is about how many instructions re compiles to.
+// regexSize estimates the number of instructions that re compiles to.
 func regexSize(re *syntax.Regexp) int {
 	size := 1
 	if re.Op == syntax.OpLiteral {
@@ -88,13 +88,13 @@ func CompileRegex(text string) (*regexp.Regexp, error) {
 	return regexp.Compile("^(?:" + text + ")$")
 }
 
-// run resolves: whole names count, and only topics of which the client may know. Expressions that are not finished when
-// ctx ends are left out of the result, and so keep what they matched before.
+// run matches the expressions against the topics that the client may describe. Expressions not finished when ctx ends
+// are omitted, and keep their previous topics.
 func (j *regexJob) run(ctx context.Context) *RegexResult {
 	result := &RegexResult{group: j.group, image: j.image, topics: map[string][]string{}}
 	for _, text := range j.regexes {
 		matched := []string{}
-		if re, err := CompileRegex(text); err == nil { // it was checked before; an old version's may not be
+		if re, err := CompileRegex(text); err == nil { // a loaded expression may be invalid
 			for name := range j.image.Topics().All() {
 				if ctx.Err() != nil {
 					return result
@@ -110,8 +110,8 @@ func (j *regexJob) run(ctx context.Context) *RegexResult {
 	return result
 }
 
-// refreshRegexes asks for the regular expressions of a group to be resolved anew, when that is due.
-func (s *Shard) refreshRegexes(b *beat) {
+// refreshRegexes starts a background resolution if one is due.
+func (s *Shard) refreshRegexes(b *heartbeatUpdate) {
 	used := maps.Clone(b.g.byRegex)
 	if b.known != nil && deref(b.known.Regex) != "" {
 		add(used, *b.known.Regex, -1)
@@ -125,8 +125,8 @@ func (s *Shard) refreshRegexes(b *beat) {
 	}
 	due := soft.at.IsZero() || b.now.Sub(soft.at) > s.config.RegexRefreshInterval
 	if !due && soft.topics != s.image {
-		if due = topicsMade(soft.topics, s.image); !due {
-			soft.topics = s.image // the next heartbeat need not look again
+		if due = topicsCreated(soft.topics, s.image); !due {
+			soft.topics = s.image // skip the comparison next time
 		}
 	}
 	for regex := range used {
@@ -142,8 +142,8 @@ func (s *Shard) refreshRegexes(b *beat) {
 	b.fx.Background = func(ctx context.Context) any { return job.run(ctx) }
 }
 
-// topicsMade says whether a topic was made between two images.
-func topicsMade(before, after *metadata.Image) bool {
+// topicsCreated reports whether a topic was created between two images.
+func topicsCreated(before, after *metadata.Image) bool {
 	if before == after {
 		return false
 	}
@@ -155,7 +155,7 @@ func topicsMade(before, after *metadata.Image) bool {
 	return false
 }
 
-// RegexesResolved takes over what regular expressions matched. If that changes what there is to assign, the group epoch rises.
+// RegexesResolved stores a resolution result, and bumps the group epoch if the subscribed topics changed.
 func (s *Shard) RegexesResolved(now time.Time, result *RegexResult) Effects {
 	var fx Effects
 	soft := s.soft.consumers[result.group]
@@ -188,7 +188,7 @@ func (s *Shard) RegexesResolved(now time.Time, result *RegexResult) Effects {
 	if fx.Records != nil {
 		s.onFinish(&fx, func(_ WriteID, _ time.Time, err error, _ *Effects) {
 			if soft := s.soft.consumers[g.id]; err != nil && soft != nil {
-				soft.regexes.topics = metadata.EmptyImage() // what was found is forgotten: look again
+				soft.regexes.topics = metadata.EmptyImage() // force another resolution
 			}
 		})
 	}

@@ -9,8 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// A DescribedGroup is one group as DescribeGroups shows it. A group that is not known has Err
-// ErrGroupIDNotFound and the state Dead; versions below 6 show the state only.
+// A DescribedGroup is the DescribeGroups result for one group. An unknown group has ErrGroupIDNotFound and state Dead.
 type DescribedGroup struct {
 	Group        string
 	Err          error
@@ -30,7 +29,7 @@ type DescribedMember struct {
 	Assignment []byte
 }
 
-// DescribeGroup shows a classic group as it is now. It may be answered at once.
+// DescribeGroup returns the in-memory state of a classic group.
 func (s *Shard) DescribeGroup(now time.Time, id string) DescribedGroup {
 	g := s.group(now, id)
 	if g == nil {
@@ -60,7 +59,7 @@ func (s *Shard) DescribeGroup(now time.Time, id string) DescribedGroup {
 	return d
 }
 
-// simpleGroup says whether a group without members exists by its offsets, as far as they are committed.
+// simpleGroup reports whether the group has committed or pending offsets, which make it exist without members.
 func (s *Shard) simpleGroup(id string) bool {
 	t := s.replicated.offsets[id]
 	found := false
@@ -70,13 +69,13 @@ func (s *Shard) simpleGroup(id string) bool {
 	return found || len(s.replicated.open[id]) > 0
 }
 
-// The protocols of groups, as ListGroups names them.
+// Group types in ListGroups.
 const (
 	ClassicType  = "classic"
 	ConsumerType = "consumer"
 )
 
-// A ListedGroup is one group as ListGroups shows it. ProtocolType is "" for a simple group.
+// A ListedGroup is one entry of a ListGroups result. ProtocolType is empty for a group with only offsets.
 type ListedGroup struct {
 	Group        string
 	ProtocolType string
@@ -84,9 +83,8 @@ type ListedGroup struct {
 	Type         string
 }
 
-// ListGroups lists the groups in the order of their ids. Filters are matched without regard to case, states
-// also to blanks around them; an empty filter lets everything pass, an unknown word in it matches nothing.
-// It may be answered at once.
+// ListGroups returns the groups that match both filters, sorted by id. Filters ignore case and surrounding spaces; an
+// empty filter matches everything.
 func (s *Shard) ListGroups(now time.Time, states, types []string) []ListedGroup {
 	var listed []ListedGroup
 	stateMatches, typeMatches := matcher(states), matcher(types)
@@ -123,7 +121,7 @@ func matcher(filter []string) func(word string) bool {
 // groupIDs lists every group, whether it has members, a record or offsets only.
 func (s *Shard) groupIDs(now time.Time) []string {
 	for _, id := range sortedKeys(s.replicated.groups.Newest()) {
-		s.group(now, id) // made from its record, if it was not
+		s.group(now, id) // restores the group from its record if needed
 	}
 	ids := sortedKeys(s.soft.groups)
 	for _, id := range s.groupsWithOffsets() {
@@ -138,14 +136,14 @@ func (s *Shard) groupIDs(now time.Time) []string {
 	return slices.Compact(ids)
 }
 
-// Stats counts what a shard holds.
+// Stats holds a shard's gauges.
 type Stats struct {
 	Groups  map[string]int // by state; simple groups are Empty
 	Members int
-	Offsets int // committed ones, and those that are about to be
+	Offsets int // including unreplicated commits
 }
 
-// Stats counts now.
+// Stats returns the shard's current statistics.
 func (s *Shard) Stats() Stats {
 	st := Stats{Groups: map[string]int{}}
 	for _, g := range s.soft.groups {

@@ -1,39 +1,30 @@
-// Package group is the group coordinator as a pure state machine: one Shard holds the groups and the
-// committed offsets of one partition of __consumer_offsets. A request and the time go in, records and
-// replies come out; nothing in here knows a clock, a goroutine, a socket or a file.
+// Package group implements the group coordinator as a pure state machine. A [Shard] holds the groups and committed
+// offsets of one __consumer_offsets partition. It takes a request and the time, and returns records and replies. It
+// uses no clock, goroutine, lock or IO. Start with shard.go, then classic_join.go, consumer_heartbeat.go and
+// offsets.go.
 //
-// # What a runtime does with a Shard
+// # Driving a Shard
 //
-//   - It calls a Shard from one goroutine. Nothing here is safe for concurrent use.
-//   - Loading: Replay and ReplayEndTxn for every record from the log start to the log end, Committed
-//     with the high watermark, then Loaded. An UnknownRecordTypeError is skipped, any other error of
-//     DecodeRecord fails the load.
-//   - Running: each call returns Effects. Their records are encoded, appended under the expected leader
-//     epoch as one batch, and replayed at once at the offsets they got, so that the next request sees
-//     them. A reply marked AfterCommit leaves when the high watermark has passed the shard's last
-//     record; the others leave at once.
-//   - When the append of a batch fails: Revert to the batch's base offset; then, for every operation
-//     that was in it, in order, send Failed(err) in place of each AfterCommit reply and call Finish
-//     with its Write and the error. When the high watermark passes: Committed, then Finish with nil.
-//   - Time: Tick at NextDeadline. Leadership lost: Unload, and the shard is thrown away.
+// Package coordinator calls a Shard from one goroutine:
+//   - Load: Replay or ReplayEndTxn for each record, Committed with the high watermark, then Loaded.
+//   - Each request returns Effects. Their records are appended and replayed at once, so the next request sees them.
+//     AfterCommit replies wait for the high watermark.
+//   - When the high watermark advances: Committed, then Finish with nil for each completed write.
+//   - When an append fails: Revert to the batch's base offset, send Failed(err) for each AfterCommit reply, and call
+//     Finish with the error.
+//   - Tick at NextDeadline, and Unload when leadership is lost.
 //
 // # Replicated and soft state
 //
-// Offsets and the last GroupMetadata record of each group are replicated: they change in Replay only,
-// Revert takes back what was not committed (an undo log per table), and reads of offsets see them as of
-// the last committed offset. The members of classic groups, their states, parked requests and clocks are
-// soft: a separate value that a revert does not touch, that reads show as it is, and that is rebuilt from
-// the replicated records by Loaded. Four writes have a compensation when they fail, in Finish: the
-// leader's SyncGroup, the replacement of a static member, the creation of a group, and its deletion.
+// Offsets, KIP-848 groups and the last record of each classic group are replicated: only Replay and Revert change them.
+// Classic membership, waiting (parked) requests and timers are soft state, which is kept only in memory, is not
+// reverted, and is rebuilt by Loaded. Writes that soft state depends on register a compensation that Finish runs.
 //
-// # Where classic groups differ from Kafka's, on purpose
-//
-//   - A request that is sent again while its first is parked takes the first one's place, and the first is
-//     answered ErrRebalanceInProgress: no request is left without an answer.
-//   - A JoinGroup with a bad protocol type or list makes no group and writes nothing.
-//   - A static member that restarts is let in even if its group is full: it takes the place it has.
-//   - A tie between protocols goes to the leader's preference.
-//   - A restarted static member is described with the client id and host of its new process.
-//   - When a member is refused for the size of its group, a join phase that waited for it completes at once.
-//   - A second sync of the leader, while its first is not committed, is the one that counts.
+// # Differences from Kafka in classic groups
+//   - A retry replaces a waiting request, which gets ErrRebalanceInProgress.
+//   - A JoinGroup with an invalid protocol type or list does not create the group.
+//   - A restarted static member is admitted to a full group, and is described with its new client id and host.
+//   - The leader's preference breaks a tie between protocols.
+//   - Rejecting a member for the group size can complete the join phase.
+//   - A leader's second SyncGroup supersedes an uncommitted first one.
 package group

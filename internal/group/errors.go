@@ -6,11 +6,10 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// The errors that replies carry, under Kafka's names. They are values to be compared with errors.Is;
-// what number each has on the wire, and in which version, is the server's to know.
+// Errors in replies, named after Kafka's error codes. Compare them with errors.Is; package server maps them to codes.
 var (
 	ErrCoordinatorNotAvailable   = shard.ErrCoordinatorNotAvailable
-	ErrFencedMemberEpoch         = errors.New("fenced member epoch: the member must join anew")
+	ErrFencedMemberEpoch         = errors.New("fenced member epoch: the member must rejoin")
 	ErrInvalidRequest            = errors.New("invalid request")
 	ErrInvalidRegularExpression  = errors.New("invalid regular expression")
 	ErrStaleMemberEpoch          = errors.New("stale member epoch")
@@ -28,7 +27,7 @@ var (
 	ErrMemberIDRequired          = errors.New("member id required")
 	ErrNonEmptyGroup             = errors.New("non empty group")
 	ErrNotCoordinator            = shard.ErrNotCoordinator
-	ErrInvalidCommitOffsetSize   = errors.New("no room for more committed offsets")
+	ErrInvalidCommitOffsetSize   = errors.New("the memory for committed offsets is full")
 	ErrOffsetMetadataTooLarge    = errors.New("offset metadata too large")
 	ErrRebalanceInProgress       = errors.New("rebalance in progress")
 	ErrUnknownMemberID           = errors.New("unknown member id")

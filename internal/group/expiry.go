@@ -9,13 +9,13 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// consumerProtocolType is the protocol type of consumers, whose metadata can be read here.
+// consumerProtocolType is the classic protocol type whose member metadata the coordinator can decode.
 const consumerProtocolType = "consumer"
 
-// A subscription is the set of topics that a group's members consume; unreadable means it may be any.
+// A subscription is the set of topics that a group consumes. An unreadable subscription matches every topic.
 type subscription struct {
 	topics     map[string]bool
-	readBy     func(topic string) bool // of a group of the consumer protocol, in place of topics
+	readBy     func(topic string) bool // used instead of topics for KIP-848 groups
 	unreadable bool
 }
 
@@ -23,8 +23,8 @@ func (s subscription) has(topic string) bool {
 	return s.unreadable || s.topics[topic] || s.readBy != nil && s.readBy(topic)
 }
 
-// subscription is what the members of a consumer group subscribe to, by their metadata for the chosen
-// protocol. Before a protocol is chosen, and when the metadata of one member cannot be read, it is unreadable.
+// subscription returns the union of the members' subscriptions. It is unreadable before a protocol is selected, or if
+// any member's metadata is invalid.
 func (g *classicGroup) subscription() subscription {
 	sub := subscription{topics: map[string]bool{}}
 	for _, m := range g.members {
@@ -51,7 +51,7 @@ func subscribedTopics(metadata []byte) (topics []string, ok bool) {
 	return topics, r.Ok() && version >= 0
 }
 
-// fireRetention looks for expired offsets, and sets the next look.
+// fireRetention removes expired offsets and schedules the next scan.
 func (s *Shard) fireRetention(now time.Time, fx *Effects) {
 	s.soft.timers.set(&s.soft.retention, now.Add(s.config.RetentionCheckInterval))
 	fx.Splittable = true
@@ -89,16 +89,16 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 	}
 }
 
-// removeGroup writes a group's tombstone and forgets it. If that fails it comes back from its record.
+// removeGroup writes a group's tombstone and drops its soft state. After a failed write it is restored from its record.
 func (s *Shard) removeGroup(g *classicGroup, fx *Effects) {
 	fx.Append(&GroupMetadataRecord{Group: g.id})
 	s.forget(g)
 }
 
-// An expiryPolicy says which offsets of a group may expire, and from when their retention counts.
+// An expiryPolicy selects the offsets of a group that can expire, and the start of their retention period.
 type expiryPolicy struct {
 	exempt subscription
-	since  int64 // milliseconds; -1: from each offset's own commit
+	since  int64 // Unix ms; -1 for each offset's commit time
 }
 
 func (s *Shard) expiryOf(g *classicGroup) expiryPolicy {

@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// LeaveGroup removes one member (below version 3) or several. However many leave, they cause one rebalance.
+// LeaveGroup removes one member or, from v3, several, with a single rebalance.
 func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupRequest) Effects {
 	var fx Effects
 	if req.Group == "" {
@@ -50,8 +50,7 @@ func (s *Shard) LeaveGroup(now time.Time, to ReplyTo, req *kmsg.LeaveGroupReques
 	return fx
 }
 
-// leave removes one member, or forgets a pending one. A static member may be removed by its instance id
-// alone: that is an administrator's doing, and fences nobody.
+// leave removes one member or pending member. An administrator may remove a static member by instance id alone.
 func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx *Effects) error {
 	if g == nil {
 		return ErrUnknownMemberID
@@ -75,6 +74,6 @@ func (s *Shard) leave(g *classicGroup, id string, instanceID, reason *string, fx
 	if err != nil {
 		return err
 	}
-	s.removeMember(g, m, leftSaying(reason), fx)
+	s.removeMember(g, m, leaveRequested(reason), fx)
 	return nil
 }

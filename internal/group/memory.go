@@ -4,7 +4,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// What things take beside the strings and bytes in them, about.
+// Estimated fixed sizes in bytes, excluding strings and byte slices.
 const (
 	groupSize    = 1024
 	memberSize   = 768
@@ -14,7 +14,7 @@ const (
 	consumerGroupSize = 2 * groupSize
 )
 
-// Release takes what the shard holds off its Memory. The shard must not be used afterwards.
+// Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
 func (s *Shard) Release() { s.held.Release() }
 
 func (g *classicGroup) bytes() int64  { return int64(groupSize + len(g.id)) }
@@ -24,7 +24,7 @@ func (p *pendingMember) bytes() int64 { return int64(memberSize/2 + len(p.id)) }
 // name identifies the client for its share of the memory.
 func (c RequestContext) name() string { return c.ClientID + c.ClientHost }
 
-// count brings what is held up to what the member takes now.
+// count updates the memory account with the member's current size.
 func (g *classicGroup) count(m *member) {
 	n := int64(memberSize + 2*len(m.id) + len(m.clientID) + len(m.clientHost) + len(m.assignment))
 	for i := range m.protocols {
@@ -39,8 +39,9 @@ func (g *classicGroup) uncount(m *member) {
 	m.counted = 0
 }
 
-// roomToJoin reports whether the memory bound admits a join. counted is the member's current size, 0 for a new member.
-func (s *Shard) roomToJoin(counted int64, j *join) bool {
+// joinFitsMemory reports whether the memory limit admits a join. counted is the member's current size, or 0 for a new
+// member.
+func (s *Shard) joinFitsMemory(counted int64, j *join) bool {
 	n := memberSize - counted
 	for _, p := range j.protocols {
 		n += int64(protocolSize + len(p.name) + len(p.metadata))
@@ -51,8 +52,8 @@ func (s *Shard) roomToJoin(counted int64, j *join) bool {
 	return s.held.Admits(j.client.name(), n)
 }
 
-// roomToAssign reports whether the memory bound admits the leader's assignments in place of the stored ones.
-func (s *Shard) roomToAssign(g *classicGroup, assignments []kmsg.SyncGroupRequestGroupAssignment) bool {
+// assignmentFitsMemory reports whether the memory limit admits the leader's assignments in place of the stored ones.
+func (s *Shard) assignmentFitsMemory(g *classicGroup, assignments []kmsg.SyncGroupRequestGroupAssignment) bool {
 	n := 0
 	for i := range assignments {
 		n += len(assignments[i].MemberAssignment)

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// A committer is who a commit says it comes from.
+// A committer is the group identity that a commit request claims.
 type committer struct {
 	group         string
 	generation    int32
@@ -21,12 +21,12 @@ type committer struct {
 	transactional bool
 	version       int16
 	partitions    []kmsg.OffsetCommitRequestTopic
-	// unknownGroup is the error for a group that is not known, by the request's version.
+	// unknownGroup is the error for an unknown group in this request version.
 	unknownGroup error
 }
 
-// OffsetCommit stores the offsets of one OffsetCommit. The request holds what survived the checks of the
-// caller: topics that exist and may be read, with their names, and with their ids where these are known.
+// OffsetCommit handles an OffsetCommit request. The caller must have removed unknown and unauthorized topics, and
+// filled in topic names and ids.
 func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, req *kmsg.OffsetCommitRequest) Effects {
 	var fx Effects
 	c := committer{req.Group, req.Generation, req.MemberID, req.InstanceID, false, req.Version, req.Topics, ErrIllegalGeneration}
@@ -67,7 +67,7 @@ func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, req *kmsg.TxnOffsetCo
 	return fx
 }
 
-// store writes an offset for each partition that nothing is wrong with.
+// store validates a commit and writes an offset for each accepted partition.
 func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic) *CommitReply {
 	groupErr := s.checkCommitter(now, c)
 	// Each existing group has a share of the memory's reserve; groups that a commit would create have one in common.
@@ -75,7 +75,7 @@ func (s *Shard) store(now time.Time, fx *Effects, c committer, expires int64, to
 	if c.generation >= 0 || s.replicated.hasOffsets(c.group) {
 		client = c.group
 	}
-	adds := int64(0) // bytes that are held in addition
+	adds := int64(0) // bytes added by this commit
 	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
 	for i, t := range topics {
 		results := make([]PartitionResult, len(t.Partitions))
@@ -127,8 +127,7 @@ func utf16Len(s string) int {
 	return n
 }
 
-// checkCommitter decides whether the commit comes from the group as it is now. A commit of a member, not in
-// a transaction, keeps its session.
+// checkCommitter validates the member and generation of a commit. A non-transactional commit also renews the session.
 func (s *Shard) checkCommitter(now time.Time, c committer) error {
 	if consumers := s.replicated.consumers[c.group]; consumers.exists() {
 		return s.checkConsumerCommitter(consumers, c)
@@ -142,11 +141,11 @@ func (s *Shard) checkCommitter(now time.Time, c committer) error {
 	}
 	empty := g == nil || g.state == Empty
 	if c.generation < 0 && empty {
-		return nil // an administrator, or a consumer that assigns partitions itself, whatever ids it gives
+		return nil // an administrator, or a consumer with manual assignment
 	}
 	if c.generation < 0 && c.memberID == "" && c.instanceID == nil {
 		if c.transactional {
-			return nil // producers of before KIP-447 say nothing of the member
+			return nil // producers before KIP-447 send no group metadata
 		}
 		return ErrUnknownMemberID
 	}
@@ -170,32 +169,30 @@ func (s *Shard) checkCommitter(now time.Time, c committer) error {
 	return nil
 }
 
-// A FetchRequest asks for offsets of one group: of the partitions named in Topics, or of all.
+// A FetchRequest selects one group's offsets: those in Topics, or all.
 type FetchRequest struct {
 	Group  string
 	All    bool
 	Topics []FetchTopic
-	// From, unless nil, says which member asks. Members of the consumer protocol are checked by it.
+	// From identifies the requesting member, which is validated in KIP-848 groups. It may be nil.
 	From *Fetcher
 }
 
-// A Fetcher is the member that asks for offsets, as it says.
+// A Fetcher is the member id and epoch in an OffsetFetch request.
 type Fetcher struct {
 	MemberID *string
 	Epoch    int32
 }
 
-// A FetchTopic names partitions of a topic. An offset that was committed for another topic of the same name
-// is not shown: with TopicID set, the ids are compared where the stored one is known.
+// A FetchTopic selects partitions of a topic. If TopicID is set, offsets stored with a different topic id are hidden.
 type FetchTopic struct {
 	Topic      string
-	TopicID    [16]byte // zero: not known
+	TopicID    [16]byte // zero if unknown
 	Partitions []int32
 }
 
-// FetchCommitted reads offsets as of the last committed one; open transactions are ignored. It may be
-// answered at once. A group that is not known has no offsets, and that is no error: only a loaded shard
-// may be asked.
+// FetchCommitted returns the offsets below the high watermark, ignoring open transactions. An unknown group has no
+// offsets, so the shard must be fully loaded.
 func (s *Shard) FetchCommitted(req FetchRequest) *FetchReply {
 	if err := s.checkFetcher(req); err != nil {
 		return &FetchReply{Group: req.Group, Err: err}
@@ -203,8 +200,8 @@ func (s *Shard) FetchCommitted(req FetchRequest) *FetchReply {
 	return s.fetch(req, (*offsetTable).CommittedKeys, s.replicated.committedOffset, func(kafka.TopicPartition) bool { return false })
 }
 
-// FetchStable reads offsets for a client that requires stable ones: the newest, once every write so far is
-// committed, and ErrUnstableOffsetCommit where a transaction is open.
+// FetchStable replies with the newest offsets once they are replicated, and with ErrUnstableOffsetCommit for partitions
+// in an open transaction (KIP-447).
 func (s *Shard) FetchStable(to ReplyTo, req FetchRequest) Effects {
 	var fx Effects
 	if err := s.checkFetcher(req); err != nil {
@@ -255,7 +252,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.Topic
 	return reply
 }
 
-// byTopic sorts partitions and gathers them by topic.
+// byTopic sorts partitions and groups them by topic.
 func byTopic(partitions []kafka.TopicPartition) []FetchTopic {
 	sortPartitions(partitions)
 	var topics []FetchTopic
@@ -343,14 +340,14 @@ func (s *Shard) partitionsOf(group string) []kafka.TopicPartition {
 	return partitions
 }
 
-// A DeletedTopic is a topic that is gone from the metadata.
+// A DeletedTopic identifies a topic that was removed from the metadata.
 type DeletedTopic struct {
 	Topic   string
 	TopicID [16]byte
 }
 
-// TopicsDeleted removes every group's offsets of topics that were deleted, so that a new topic of the same
-// name starts clean. Offsets that are known to be of another topic of that name stay.
+// TopicsDeleted removes all offsets of the deleted topics, so that a recreated topic does not inherit them. Offsets
+// stored with a different topic id are kept.
 func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 	fx := Effects{Splittable: true}
 	deleted := make(map[string][][16]byte, len(topics))

@@ -8,14 +8,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// Record types of __consumer_offsets: the number that opens every key.
+// Record types of __consumer_offsets, stored as the first field of the key.
 const (
 	recordTypeOffsetCommitLegacy = 0
 	recordTypeOffsetCommit       = 1
 	recordTypeGroupMetadata      = 2
 )
 
-// Highest versions read; every version up to them is.
+// Highest supported value versions.
 const (
 	maxOffsetCommitVersion  = 4
 	maxGroupMetadataVersion = 4
@@ -36,15 +36,14 @@ type OffsetCommitRecord struct {
 	Value     *OffsetCommitValue
 }
 
-// An OffsetCommitValue is what was committed. The epoch is kept as it was sent and compared with nothing
-// here: it is the committer's claim about the records it has read (P9).
+// An OffsetCommitValue is a committed offset. The leader epoch is stored as sent, without validation (P9).
 type OffsetCommitValue struct {
 	Offset          int64
-	LeaderEpoch     int32 // -1: the committer did not say
+	LeaderEpoch     int32 // -1 if the client sent none
 	Metadata        string
-	CommitTimestamp int64    // milliseconds since 1970
-	ExpireTimestamp int64    // milliseconds; -1: expires by the group's retention
-	TopicID         [16]byte // zero: not known when it was committed
+	CommitTimestamp int64    // Unix ms
+	ExpireTimestamp int64    // Unix ms; -1 to use offsets.retention.minutes
+	TopicID         [16]byte // zero if unknown
 }
 
 // A GroupMetadataRecord sets, or with a nil Value removes, a classic group.
@@ -53,43 +52,41 @@ type GroupMetadataRecord struct {
 	Value *GroupMetadataValue
 }
 
-// A GroupMetadataValue is a classic group as it is written: after each leader's SyncGroup, on becoming
-// Empty, when made, and when a static member is replaced.
+// A GroupMetadataValue is the stored form of a classic group. It is written at creation, at the leader's SyncGroup,
+// when a static member is replaced, and when the group becomes Empty.
 type GroupMetadataValue struct {
-	ProtocolType          string // "": none
+	ProtocolType          string // empty for a group with only offsets
 	Generation            int32
 	Protocol              *string
 	Leader                *string
-	CurrentStateTimestamp int64 // milliseconds; -1: not recorded (values of version 0 and 1)
+	CurrentStateTimestamp int64 // Unix ms; -1 before version 2
 	Members               []GroupMetadataMember
 }
 
-// A GroupMetadataMember is one member of a written group. Subscription is its metadata for the chosen
-// protocol alone.
+// A GroupMetadataMember is a stored member. Subscription is its metadata for the selected protocol.
 type GroupMetadataMember struct {
 	MemberID           string
 	InstanceID         *string
 	ClientID           string
 	ClientHost         string
-	RebalanceTimeoutMs int32 // -1: not recorded (values of version 0)
+	RebalanceTimeoutMs int32 // -1 in version 0
 	SessionTimeoutMs   int32
 	Subscription       []byte
 	Assignment         []byte
 }
 
-// An UnknownRecordTypeError says that a key opens with a record type of no meaning here. Whoever loads a
-// partition skips such records.
+// An UnknownRecordTypeError reports an unsupported record type. Loading skips such records.
 type UnknownRecordTypeError struct{ Type int16 }
 
 func (e *UnknownRecordTypeError) Error() string {
 	return fmt.Sprintf("unknown record type %d in __consumer_offsets", e.Type)
 }
 
-// A CorruptRecordError says that a record of a known type cannot be read. Its partition must not be served:
-// offsets could be missing.
+// A CorruptRecordError reports an unreadable record of a known type. Its partition must not be served, because offsets
+// could be missing.
 type CorruptRecordError struct {
-	Type    int16 // -1: not even the type could be read
-	Version int16 // of the value; -1: it was not reached
+	Type    int16 // -1 if unreadable
+	Version int16 // value version; -1 if unknown
 	Reason  string
 }
 
@@ -97,13 +94,11 @@ func (e *CorruptRecordError) Error() string {
 	return fmt.Sprintf("record of type %d, value version %d, in __consumer_offsets: %s", e.Type, e.Version, e.Reason)
 }
 
-// ErrRecordField says that a record cannot be written because one of its strings is longer than its
-// format allows, 32767 bytes.
+// ErrRecordField is returned for a record with a string above the format's limit of 32767 bytes.
 var ErrRecordField = errors.New("a string is too long for a record of __consumer_offsets")
 
-// EncodeRecord gives the key and value to append; a nil value is a tombstone. GroupMetadata is written in
-// version 3. An offset is written in version 1 when it carries an expiry, in 4 when its topic's id is known,
-// and otherwise in 3: each is the oldest that holds what there is to say.
+// EncodeRecord returns a record's key and value; a nil value is a tombstone. Group metadata uses version 3. An offset
+// uses version 1 if it has an expiry, 4 if it has a topic id, and otherwise 3. The only error is ErrRecordField.
 func EncodeRecord(rec Record) (key, value []byte, err error) {
 	var k, v recordWriter
 	rec.appendKey(&k)
@@ -248,7 +243,7 @@ func decodeGroupMetadataValue(value []byte) (*GroupMetadataValue, error) {
 	if n < 0 {
 		return nil, &CorruptRecordError{Type: typ, Version: version, Reason: "members are null"}
 	}
-	// Grown as it is read: a count costs one byte a member, a member in memory far more.
+	// Do not preallocate: a corrupt count could claim far more memory than the record's size.
 	for i := int32(0); i < n && r.Ok(); i++ {
 		m := GroupMetadataMember{RebalanceTimeoutMs: -1}
 		m.MemberID = f.string()
@@ -287,7 +282,7 @@ func readTags(r *kbin.Reader, known func(tag uint32, body *kbin.Reader)) {
 		}
 		known(tag, &body)
 		if !body.Ok() {
-			r.Span(-1) // the field is shorter than its type: the struct is bad too
+			r.Span(-1) // propagate the failure to r
 			return
 		}
 	}

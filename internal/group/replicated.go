@@ -5,7 +5,7 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// An offsetEntry is a committed offset and the offset of the record that says so.
+// An offsetEntry is a committed offset and the log offset of its record.
 type offsetEntry struct {
 	*OffsetCommitValue
 	recordOffset int64
@@ -21,14 +21,14 @@ type (
 	pendingTable = shard.Table[offsetKey, offsetEntry]
 )
 
-// replicated is the state that the log holds. It changes in replay, endTxn and revert only.
+// replicated is the state derived from the log. Only replay, endTxn and revert change it.
 //
-// Invariant: replaying a prefix of the log gives the same newest state as replaying all of it and
-// reverting to the end of the prefix.
+// Invariant: replaying a prefix of the log gives the same newest state as replaying all of it and reverting to the end
+// of the prefix.
 type replicated struct {
 	groups    *shard.Table[string, *GroupMetadataValue]
-	consumers map[string]*consumerGroup // one that is vacant is dropped
-	offsets   map[string]*offsetTable   // by group; a table that is vacant is dropped
+	consumers map[string]*consumerGroup // by group; vacant entries are dropped
+	offsets   map[string]*offsetTable   // by group; vacant entries are dropped
 	// pending holds offsets of open transactions, by producer id.
 	pending map[int64]*pendingTable
 	// open counts the producers with a pending offset, by group and partition. It follows from pending.
@@ -73,8 +73,8 @@ func (r *replicated) replay(offset, producerID int64, rec Record) {
 	}
 }
 
-// endTxn applies a transaction's marker: of two commits to one partition the later in the log wins, so a
-// pending offset gives way to a plain commit that was written after it.
+// endTxn applies a transaction marker. The later record in the log wins, so a pending offset does not overwrite a newer
+// plain commit.
 func (r *replicated) endTxn(offset, producerID int64, commit bool) {
 	r.journal.Advance(offset)
 	t := r.pending[producerID]
@@ -103,7 +103,7 @@ func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 		})
 		r.offsets[key.group] = t
 	}
-	if r.journal.Final(offset) { // nearly all of a load
+	if r.journal.Final(offset) { // the common case during a load
 		t.SetFinal(key.TopicPartition, entry)
 		return
 	}
@@ -168,7 +168,7 @@ func (r *replicated) countOpen(key offsetKey, was, is shard.Value[offsetEntry]) 
 	}
 }
 
-// removeOffset is a tombstone: it removes the stored offset and the pending ones of every producer.
+// removeOffset applies a tombstone to the stored offset and to all pending ones.
 func (r *replicated) removeOffset(offset int64, key offsetKey) {
 	if t := r.offsets[key.group]; t != nil {
 		if _, ok := t.Get(key.TopicPartition); ok {
@@ -186,7 +186,7 @@ func (r *replicated) removeOffset(offset int64, key offsetKey) {
 	}
 }
 
-// revert forgets every record at or above offset.
+// revert rolls back the records at or above offset.
 func (r *replicated) revert(offset int64) {
 	if mutantRevertForgetsOne {
 		offset++
@@ -197,7 +197,7 @@ func (r *replicated) revert(offset int64) {
 // commit makes every record below hw part of the committed state.
 func (r *replicated) commit(hw int64) { r.journal.Commit(hw) }
 
-// offset is the newest offset of a partition, committed or not.
+// offset returns a partition's newest offset, even if it is not replicated yet.
 func (r *replicated) offset(group string, tp kafka.TopicPartition) (offsetEntry, bool) {
 	t := r.offsets[group]
 	if t == nil {
@@ -206,7 +206,7 @@ func (r *replicated) offset(group string, tp kafka.TopicPartition) (offsetEntry,
 	return t.Get(tp)
 }
 
-// committedOffset is the offset of a partition as far as the high watermark shows it.
+// committedOffset returns a partition's offset as of the high watermark.
 func (r *replicated) committedOffset(group string, tp kafka.TopicPartition) (offsetEntry, bool) {
 	t := r.offsets[group]
 	if t == nil {
@@ -215,10 +215,10 @@ func (r *replicated) committedOffset(group string, tp kafka.TopicPartition) (off
 	return t.Committed(tp)
 }
 
-// isOpen says whether an open transaction holds an offset of the partition.
+// isOpen reports whether an open transaction has a pending offset for the partition.
 func (r *replicated) isOpen(group string, tp kafka.TopicPartition) bool { return r.open[group][tp] > 0 }
 
-// hasOffsets says whether the group has any offset, stored or pending.
+// hasOffsets reports whether the group has any stored or pending offset.
 func (r *replicated) hasOffsets(group string) bool {
 	t := r.offsets[group]
 	return t != nil && len(t.Newest()) > 0 || len(r.open[group]) > 0

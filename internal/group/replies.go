@@ -2,7 +2,7 @@ package group
 
 import "github.com/stelelog/stele/internal/shard"
 
-// What all coordinators say alike.
+// Aliases of the reply types in package shard.
 type (
 	ReplyTo = shard.ReplyTo
 	Reply   = shard.Reply
@@ -11,33 +11,33 @@ type (
 	Response = shard.Response
 )
 
-// A JoinReply answers JoinGroup. Unless Err is nil, Generation is -1 and all else but MemberID is empty.
+// A JoinReply is the result of JoinGroup. On error, Generation is -1 and only MemberID may be set.
 type JoinReply struct {
 	Err            error
 	Generation     int32
 	ProtocolType   *string
-	Protocol       *string // nil: none (written "" below version 7)
+	Protocol       *string // nil is sent as "" before v7
 	Leader         string
 	SkipAssignment bool
 	MemberID       string
-	Members        []JoinedMember // for the leader only, in the order in which they came
+	Members        []JoinedMember // for the leader only, in join order
 }
 
-// A JoinedMember is what the leader is told of one member.
+// A JoinedMember describes one member to the group leader.
 type JoinedMember struct {
 	MemberID   string
 	InstanceID *string
 	Metadata   []byte // for the chosen protocol
 }
 
-// Failed is err with no member id: whatever id was made did not last.
+// Failed returns err without a member id, because a generated id was not stored.
 func (*JoinReply) Failed(err error) Response { return joinError(err, "") }
 
 func joinError(err error, memberID string) *JoinReply {
 	return &JoinReply{Err: err, Generation: -1, MemberID: memberID}
 }
 
-// A SyncReply answers SyncGroup. Assignment is never nil.
+// A SyncReply is the result of SyncGroup. Assignment is never nil.
 type SyncReply struct {
 	Err          error
 	ProtocolType *string
@@ -45,19 +45,18 @@ type SyncReply struct {
 	Assignment   []byte
 }
 
-// Failed is err with an empty assignment.
+// Failed returns err with an empty assignment.
 func (*SyncReply) Failed(err error) Response { return syncError(err) }
 
 func syncError(err error) *SyncReply { return &SyncReply{Err: err, Assignment: []byte{}} }
 
-// A HeartbeatReply answers Heartbeat.
+// A HeartbeatReply is the result of Heartbeat.
 type HeartbeatReply struct{ Err error }
 
-// Failed is err.
+// Failed implements Response.
 func (*HeartbeatReply) Failed(err error) Response { return &HeartbeatReply{Err: err} }
 
-// A LeaveReply answers LeaveGroup: Err at the top, and for version 3 and up one entry for each member asked
-// for, in their order. Below version 3 Members is empty.
+// A LeaveReply is the result of LeaveGroup. From v3, Members has one entry per requested member, in order.
 type LeaveReply struct {
 	Err     error
 	Members []LeftMember
@@ -70,10 +69,10 @@ type LeftMember struct {
 	Err        error
 }
 
-// Failed is err at the top.
+// Failed returns err as the top-level error.
 func (*LeaveReply) Failed(err error) Response { return &LeaveReply{Err: err} }
 
-// A CommitReply answers OffsetCommit and TxnOffsetCommit, with the topics of the request in their order.
+// A CommitReply is the result of OffsetCommit or TxnOffsetCommit, in request order.
 type CommitReply struct{ Topics []CommittedTopic }
 
 // A CommittedTopic is the outcome for one topic of a commit.
@@ -89,7 +88,7 @@ type PartitionResult struct {
 	Err       error
 }
 
-// Failed is err in every partition that had not been refused already.
+// Failed sets err on every partition that has no error yet.
 func (r *CommitReply) Failed(err error) Response {
 	failed := &CommitReply{Topics: make([]CommittedTopic, len(r.Topics))}
 	for i, t := range r.Topics {
@@ -110,7 +109,7 @@ func failedPartitions(partitions []PartitionResult, err error) []PartitionResult
 	return failed
 }
 
-// A FetchReply answers OffsetFetch for one group.
+// A FetchReply is the OffsetFetch result for one group.
 type FetchReply struct {
 	Group  string
 	Err    error
@@ -120,12 +119,11 @@ type FetchReply struct {
 // A FetchedTopic holds the offsets of one topic.
 type FetchedTopic struct {
 	Topic      string
-	TopicID    [16]byte // as it was asked for; for all topics, as it was stored
+	TopicID    [16]byte // as requested; the stored id if all topics were requested
 	Partitions []FetchedPartition
 }
 
-// A FetchedPartition is one committed offset. Without one, Offset and LeaderEpoch are -1 and Metadata "",
-// as they are on the wire.
+// A FetchedPartition is one committed offset. Offset and LeaderEpoch are -1 if there is none.
 type FetchedPartition struct {
 	Partition   int32
 	Err         error
@@ -134,23 +132,23 @@ type FetchedPartition struct {
 	Metadata    string
 }
 
-// Failed is err for the group, and no topics.
+// Failed returns err as the group's error, without topics.
 func (r *FetchReply) Failed(err error) Response { return &FetchReply{Group: r.Group, Err: err} }
 
-// An OffsetDeleteReply answers OffsetDelete. With Err at the top there are no topics.
+// An OffsetDeleteReply is the result of OffsetDelete. Topics is empty if Err is set.
 type OffsetDeleteReply struct {
 	Err    error
 	Topics []CommittedTopic
 }
 
-// Failed is err at the top.
+// Failed returns err as the top-level error.
 func (*OffsetDeleteReply) Failed(err error) Response { return &OffsetDeleteReply{Err: err} }
 
-// A DeleteReply answers DeleteGroups for one group.
+// A DeleteReply is the DeleteGroups result for one group.
 type DeleteReply struct {
 	Group string
 	Err   error
 }
 
-// Failed is err for the group.
+// Failed returns err as the group's error.
 func (r *DeleteReply) Failed(err error) Response { return &DeleteReply{Group: r.Group, Err: err} }

@@ -11,10 +11,10 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// Config is what a Shard is set to. The zero value of each field but NewUUID means its default.
+// Config configures a Shard. NewUUID is required; other zero fields select their defaults.
 type Config struct {
-	// MinSessionTimeout and MaxSessionTimeout bound the session timeouts that members may ask for, both
-	// inclusive. Defaults 6 s and 30 min. Only JoinGroup looks at them.
+	// MinSessionTimeout and MaxSessionTimeout are the inclusive bounds of a classic member's session timeout. Defaults
+	// 6 s and 30 min.
 	MinSessionTimeout, MaxSessionTimeout time.Duration
 
 	// InitialRebalanceDelay is how long the first rebalance of an Empty group waits for more members.
@@ -31,32 +31,31 @@ type Config struct {
 	// Kafka counts it. Default 4096; negative means none is allowed.
 	OffsetMetadataMaxBytes int
 
-	// OffsetsRetention is how long offsets are kept that no member keeps alive. Default 7 days.
+	// OffsetsRetention is how long the offsets of an empty group or an unsubscribed topic are kept. Default 7 days.
 	OffsetsRetention time.Duration
 
-	// RetentionCheckInterval is the time between two looks for expired offsets. Default 10 min.
+	// RetentionCheckInterval is the time between scans for expired offsets. Default 10 min.
 	RetentionCheckInterval time.Duration
 
 	// ConsumerMaxSize is the largest number of members of a group of the consumer protocol. Default 2147483647.
 	ConsumerMaxSize int
 
-	// ConsumerAssignors are the server's assignors that members may ask for, the default first. Default all there are.
+	// ConsumerAssignors lists the enabled server-side assignors, the default first. Default Assignors().
 	ConsumerAssignors []string
 
-	// NoUpgrade and NoDowngrade: a group with members may not go over to the consumer protocol, or back to the classic one.
+	// NoUpgrade and NoDowngrade forbid converting a non-empty group to and from the consumer protocol.
 	NoUpgrade, NoDowngrade bool
 
-	// RegexRefreshInterval is how long what a regular expression matched is good for, if no topic is made meanwhile.
-	// Default 10 min.
+	// RegexRefreshInterval is how often regular expressions are resolved when no topic is created. Default 10 min.
 	RegexRefreshInterval time.Duration
 
-	// ConsumerSettings are the settings of a group of the consumer protocol; nil: Kafka's defaults.
+	// ConsumerSettings returns the settings of a KIP-848 group. Nil selects Kafka's defaults.
 	ConsumerSettings func(image *metadata.Image, group string) ConsumerSettings
 
-	// Memory, unless nil, counts what all shards that it is given to hold, and limits it.
+	// Memory limits the total state of the shards that share it. Nil means no limit.
 	Memory *shard.Memory
 
-	// NewUUID makes the random half of member ids, in the form 8-4-4-4-12. It must be set.
+	// NewUUID returns the random part of a member id, in the form 8-4-4-4-12.
 	NewUUID func() string
 }
 
@@ -88,40 +87,39 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// ConsumerSettings are what a group of the consumer protocol may be set to by itself.
+// ConsumerSettings holds the per-group settings of a KIP-848 group.
 type ConsumerSettings struct {
-	SessionTimeout     time.Duration // silence after which a member is removed
-	HeartbeatInterval  time.Duration // what members are told
-	AssignmentInterval time.Duration // between two target assignments; 0: none
+	SessionTimeout     time.Duration // consumer.session.timeout.ms
+	HeartbeatInterval  time.Duration // consumer.heartbeat.interval.ms
+	AssignmentInterval time.Duration // minimum time between target assignments
 }
 
-// A RequestContext is what the shard wants to know of the client behind a request.
+// A RequestContext identifies the client of a request.
 type RequestContext struct {
 	ClientID   string
 	ClientHost string // in Java's form, with a slash before the address: /10.0.0.1
-	// MayDescribe says whether the client may know of a topic; nil: it may of all. It must be safe for concurrent use.
+	// MayDescribe reports whether the client may describe a topic; nil allows all. It must be safe for concurrent use.
 	MayDescribe func(topic string) bool
 }
 
 // A WriteID names a write whose outcome changes soft state.
 type WriteID = shard.WriteID
 
-// Effects is what one event leads to.
+// Effects is the output of one event.
 type Effects = shard.Effects[Record]
 
-// A Shard is the group coordinator of one partition of __consumer_offsets. The package comment says how it
-// is to be driven. It must be used by one goroutine at a time; none of it survives a crash but what is
-// replayed from the log.
+// A Shard is the group coordinator of one __consumer_offsets partition; see the package comment for the calling
+// protocol. It is not safe for concurrent use.
 type Shard struct {
 	config      Config
-	image       *metadata.Image       // the newest, by which topics are known
-	topicHashes map[kafka.UUID][]byte // as of that image
+	image       *metadata.Image       // latest cluster metadata
+	topicHashes map[kafka.UUID][]byte // cache for image
 	replicated  *replicated
 	soft        softState
 	held        *shard.Account
 }
 
-// softState is all that the log does not hold. A revert leaves it alone.
+// softState is the state that is not stored in the log. Revert does not change it.
 type softState struct {
 	groups    map[string]*classicGroup
 	consumers map[string]*softConsumer
@@ -131,10 +129,10 @@ type softState struct {
 	lastWrite WriteID
 }
 
-// A finish is what the outcome of a write changes; err is nil when it is committed.
+// A finish is called with the outcome of a write; err is nil if it was committed.
 type finish func(id WriteID, now time.Time, err error, fx *Effects)
 
-// NewShard makes an empty shard, ready to replay its log.
+// NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
 	h := &shard.Account{Memory: config.Memory}
 	return &Shard{
@@ -150,8 +148,7 @@ func NewShard(config Config) *Shard {
 	}
 }
 
-// SetImage gives the shard the newest metadata: the topics that members of consumer groups subscribe to, and settings of
-// groups. It is called before an event is, whenever there is a newer one.
+// SetImage sets the metadata from which topics and group settings are read. The runtime calls it before each event.
 func (s *Shard) SetImage(image *metadata.Image) {
 	if image != s.image {
 		s.image = image
@@ -159,33 +156,30 @@ func (s *Shard) SetImage(image *metadata.Image) {
 	}
 }
 
-// Replay applies one record of the log at its offset: while loading, and at once for each record that the
-// shard's effects had appended. producerID is that of a transactional batch, and -1 for others.
+// Replay applies the record at offset. It is called during a load, and immediately for each record in the shard's
+// effects. producerID is -1 unless the batch is transactional.
 func (s *Shard) Replay(offset, producerID int64, rec Record) {
 	s.replicated.replay(offset, producerID, rec)
 }
 
-// ReplayEndTxn applies the marker that ends a transaction of producerID: its pending offsets become visible,
-// or are dropped. A producer without any is ignored.
+// ReplayEndTxn applies a transaction marker, which commits or drops the producer's pending offsets.
 func (s *Shard) ReplayEndTxn(offset, producerID int64, commit bool) {
 	s.replicated.endTxn(offset, producerID, commit)
 }
 
-// Revert takes back every record replayed at or above offset, which must not be below what was committed.
-// Finish follows for each write that was among them.
+// Revert rolls back the uncommitted records at or above offset. The caller must then call Finish for the affected
+// writes.
 func (s *Shard) Revert(offset int64) { s.replicated.revert(offset) }
 
-// Committed says that records below the high watermark hw can no longer be lost: reads see them, and what
-// was kept to revert them is dropped. While loading it should be called now and then, for the same reason;
-// told before records are replayed, it saves keeping anything for them.
+// Committed makes the records below the high watermark hw visible to reads and drops their undo information. During a
+// load, calling it before Replay avoids creating that information.
 func (s *Shard) Committed(hw int64) { s.replicated.commit(hw) }
 
-// EndOffset is one above the last offset replayed.
+// EndOffset returns the last replayed offset plus one.
 func (s *Shard) EndOffset() int64 { return s.replicated.journal.EndOffset() }
 
-// Finish tells the outcome of a write: err is nil when its records are committed, and otherwise what the
-// waiting requests are to be answered. After a failure Revert must come first. An unknown or finished id
-// is ignored, so that a write which was given up for lost may commit later.
+// Finish reports the outcome of a write: nil if it was committed, otherwise the error for waiting requests. After a
+// failed append, Revert must be called first. Unknown ids are ignored, so a timed-out write may commit later.
 func (s *Shard) Finish(now time.Time, id WriteID, err error) Effects {
 	var fx Effects
 	if finish := s.soft.writes[id]; finish != nil {
@@ -195,8 +189,8 @@ func (s *Shard) Finish(now time.Time, id WriteID, err error) Effects {
 	return fx
 }
 
-// Loaded ends loading: groups with members are Stable, their session clocks start at now, and the first
-// look for expired offsets is one interval away. A group with more members than are allowed rebalances.
+// Loaded finishes loading and starts the session and retention timers. Classic groups with members become Stable,
+// unless they exceed MaxSize and must rebalance.
 func (s *Shard) Loaded(now time.Time) Effects {
 	var fx Effects
 	for _, id := range sortedKeys(s.replicated.groups.Newest()) {
@@ -211,7 +205,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 	return fx
 }
 
-// Unload ends the shard: parked joins and syncs are answered ErrNotCoordinator, and no timer fires again.
+// Unload fails waiting requests with ErrNotCoordinator and stops all timers.
 func (s *Shard) Unload() Effects {
 	var fx Effects
 	for _, id := range sortedKeys(s.soft.groups) {
@@ -219,8 +213,8 @@ func (s *Shard) Unload() Effects {
 		s.held.Add(-g.bytes())
 		for _, m := range g.members {
 			g.uncount(m)
-			m.answerJoin(joinError(ErrNotCoordinator, m.id), &fx)
-			m.answerSync(syncError(ErrNotCoordinator), &fx)
+			m.replyToJoin(joinError(ErrNotCoordinator, m.id), &fx)
+			m.replyToSync(syncError(ErrNotCoordinator), &fx)
 		}
 		for _, p := range g.pending {
 			s.removePending(g, p)
@@ -234,11 +228,11 @@ func (s *Shard) Unload() Effects {
 	return fx
 }
 
-// NextDeadline is when Tick has something to do, if ever.
+// NextDeadline returns when Tick should next be called, or false if no timer is running.
 func (s *Shard) NextDeadline() (at time.Time, ok bool) { return s.soft.timers.next() }
 
-// Tick runs every clock that has run out at now. Effects with records of offsets that expired are
-// Splittable; they come apart from others.
+// Tick runs expired timers until one writes records. The caller applies the effects and calls it again while
+// NextDeadline is due.
 func (s *Shard) Tick(now time.Time) Effects {
 	var fx Effects
 	for fx.Records == nil {
@@ -251,15 +245,14 @@ func (s *Shard) Tick(now time.Time) Effects {
 	return fx
 }
 
-// onFinish registers what a write's outcome changes.
+// onFinish registers a callback for the outcome of fx's write.
 func (s *Shard) onFinish(fx *Effects, f finish) {
 	s.soft.lastWrite++
 	fx.Write = s.soft.lastWrite
 	s.soft.writes[fx.Write] = f
 }
 
-// group finds a classic group, or nil. One that the soft state does not have is made from its record: after
-// a load, and when the deletion of a group was reverted.
+// group returns a classic group, or nil. After a load or a reverted deletion, it restores the group from its record.
 func (s *Shard) group(now time.Time, id string) *classicGroup {
 	if g := s.soft.groups[id]; g != nil {
 		return g
@@ -275,12 +268,12 @@ func (s *Shard) group(now time.Time, id string) *classicGroup {
 		s.restartSession(now, g, m)
 	}
 	if len(g.members) > 0 && value.Leader == nil { // see downgrade
-		s.prepareRebalance(now, g, &Effects{}) // nobody has joined, so it has no effects
+		s.prepareRebalance(now, g, &Effects{}) // no request is waiting, so there are no effects
 	}
 	return g
 }
 
-// forget drops the soft state of a group. Nothing of it may be parked.
+// forget drops a group's soft state. The group must have no waiting requests.
 func (s *Shard) forget(g *classicGroup) {
 	s.held.Add(-g.bytes())
 	for _, m := range g.members {
@@ -296,8 +289,8 @@ func (s *Shard) forget(g *classicGroup) {
 	delete(s.soft.groups, g.id)
 }
 
-// ValidateJoin makes the checks of a JoinGroup that need no group, and so come before whether the shard
-// is loaded: ErrInvalidGroupID, ErrInvalidSessionTimeout.
+// ValidateJoin runs the checks that do not need a loaded shard. It returns ErrInvalidGroupID, ErrInvalidSessionTimeout
+// or ErrInconsistentGroupProtocol.
 func (c Config) ValidateJoin(req *kmsg.JoinGroupRequest) error {
 	c = c.withDefaults()
 	if req.Group == "" {
@@ -315,8 +308,8 @@ func (c Config) ValidateJoin(req *kmsg.JoinGroupRequest) error {
 	return nil
 }
 
-// ValidateSync makes the check of a SyncGroup that comes even before authorization, of version 5 and up:
-// ErrInconsistentGroupProtocol.
+// ValidateSync returns ErrInconsistentGroupProtocol if a v5+ request lacks its protocol. This check precedes
+// authorization.
 func ValidateSync(req *kmsg.SyncGroupRequest) error {
 	if req.Version >= 5 && (req.ProtocolType == nil || req.Protocol == nil) {
 		return ErrInconsistentGroupProtocol

@@ -5,24 +5,24 @@ import (
 	"time"
 )
 
-// A timer is one clock of the soft state. It is a field of what it belongs to, set again by timers.set and
-// stopped by timers.stop; fire names the step that follows when it runs out.
+// A timer calls fire from Tick at its deadline. It is embedded in its owner and controlled by timers.set and
+// timers.stop.
 type timer struct {
 	at    time.Time
 	fire  func(s *Shard, now time.Time, fx *Effects)
-	seq   uint64 // order among timers of one instant: first set, first fired
+	seq   uint64 // orders timers with equal deadlines
 	index int    // position in the heap plus one; 0: not running
 }
 
 func (t *timer) running() bool { return t.index > 0 }
 
-// timers are the running clocks of a shard, soonest first.
+// timers is a min-heap of a shard's running timers.
 type timers struct {
 	heap []*timer
 	seq  uint64
 }
 
-// set starts t, or starts it anew.
+// set starts or restarts t.
 func (ts *timers) set(t *timer, at time.Time) {
 	ts.seq++
 	t.at, t.seq = at, ts.seq
@@ -46,7 +46,7 @@ func (ts *timers) next() (time.Time, bool) {
 	return ts.heap[0].at, true
 }
 
-// popDue stops and returns the first timer that has run out at now, or nil.
+// popDue removes and returns the earliest expired timer, or nil.
 func (ts *timers) popDue(now time.Time) *timer {
 	if len(ts.heap) == 0 || ts.heap[0].at.After(now) {
 		return nil

@@ -26,8 +26,8 @@ var pollTimeoutReasons = []string{
 	"the program did not poll within max.poll.interval.ms",
 }
 
-// leftSaying returns the departure of a member that requested to leave.
-func leftSaying(clientReason *string) departure {
+// leaveRequested returns the departure of a member that requested to leave.
+func leaveRequested(clientReason *string) departure {
 	d := departure{reason: ledger.LeaveRequested, cause: withReason(ledger.LeaveRequested, clientReason)}
 	if slices.Contains(pollTimeoutReasons, deref(clientReason)) {
 		d.reason = ledger.PollTimeout
@@ -35,18 +35,18 @@ func leftSaying(clientReason *string) departure {
 	return d
 }
 
-func fellSilent(timeout time.Duration) departure {
+func sessionExpired(timeout time.Duration) departure {
 	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
 	return departure{ledger.SessionTimeout, fmt.Sprintf(cause, timeout), timeout}
 }
 
-func tooSlowTo(action string, timeout time.Duration) departure {
+func rebalanceTimedOut(action string, timeout time.Duration) departure {
 	const cause = "it did not %s within the rebalance timeout (max.poll.interval.ms) of %v"
 	return departure{ledger.PollTimeout, fmt.Sprintf(cause, action, timeout), timeout}
 }
 
 func missedRebalance(timeout time.Duration) departure {
-	return tooSlowTo("take part in a rebalance", timeout)
+	return rebalanceTimedOut("take part in a rebalance", timeout)
 }
 
 // withReason describes a reason and appends the client's text, truncated to the length that KIP-800 allows.
@@ -73,14 +73,14 @@ func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Durati
 
 func (m *member) actor() string { return ledger.Client(m.clientID, m.clientHost) }
 
-// rebalanceStory holds the start and the first trigger of a classic rebalance in progress.
-type rebalanceStory struct {
+// rebalanceTrigger holds the start time and the first trigger of a classic rebalance in progress.
+type rebalanceTrigger struct {
 	began        time.Time
 	reason       ledger.Reason
 	cause, actor string
 }
 
-func (r *rebalanceStory) askedFor(reason ledger.Reason, clientReason *string, actor string) {
+func (r *rebalanceTrigger) setOnce(reason ledger.Reason, clientReason *string, actor string) {
 	if r.reason == "" {
 		r.reason, r.cause, r.actor = reason, withReason(reason, clientReason), actor
 	}
@@ -88,7 +88,7 @@ func (r *rebalanceStory) askedFor(reason ledger.Reason, clientReason *string, ac
 
 // noteRebalanced emits the event of a rebalance after which the group is Stable or Empty.
 func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
-	g.rebalance.askedFor(ledger.CoordinatorDecision, nil, "")
+	g.rebalance.setOnce(ledger.CoordinatorDecision, nil, "")
 	fx.Notes = append(fx.Notes, ledger.Entry{
 		Group: g.id, Reason: g.rebalance.reason, Cause: g.rebalance.cause, Actor: g.rebalance.actor,
 		Info: ledger.RebalanceInfo{
@@ -96,7 +96,7 @@ func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
 			Eager: deref(g.protocol) != "cooperative-sticky", // KIP-429
 		},
 	})
-	g.rebalance = rebalanceStory{}
+	g.rebalance = rebalanceTrigger{}
 }
 
 // noteGroupEpoch emits the event of a KIP-848 rebalance.
@@ -107,7 +107,7 @@ func noteGroupEpoch(fx *Effects, group string, epoch int32, reason ledger.Reason
 }
 
 // noteRaised emits the event of a heartbeat that raised the group epoch.
-func (b *beat) noteRaised() {
+func (b *heartbeatUpdate) noteRaised() {
 	reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
 	if b.known == nil {
 		reason = ledger.NewMember
@@ -117,17 +117,17 @@ func (b *beat) noteRaised() {
 	noteGroupEpoch(b.fx, b.g.id, b.epoch, reason, actor)
 }
 
-// epochlessEvery is how often a partition whose commits never have an epoch is told again, in milliseconds.
+// epochlessEvery is the interval, in milliseconds, between events for a partition whose commits have no leader epoch.
 const epochlessEvery = int64(time.Hour / time.Millisecond)
 
-// reminderDue says whether a partition's moment in the hour lies between two commits. Each has its own, or the reminders
-// of all would be a storm on the full hour.
+// reminderDue reports whether an epochless-commit event is due between two commits. Each partition has its own phase,
+// to spread the events over the hour.
 func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool {
 	phase := int64(crc32.ChecksumIEEE([]byte(group+tp.Topic))) + int64(tp.Partition)*61_000
 	return (before+phase)/epochlessEvery != (now+phase)/epochlessEvery
 }
 
-// noteCommit tells what is remarkable about a commit that is about to be written.
+// noteCommit emits events for a commit that moves back or has no leader epoch.
 func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
 	emit := func(reason ledger.Reason, info ledger.Payload) {
@@ -153,7 +153,7 @@ func (s *Shard) actorOf(c committer) string {
 	return "a client that is not a member"
 }
 
-// removeOffset writes the tombstone of an offset, and tells what it was: nothing else will remember.
+// removeOffset writes an offset's tombstone, and an event that preserves its value.
 func (s *Shard) removeOffset(fx *Effects, group string, tp kafka.TopicPartition, reason ledger.Reason, cause string) {
 	if old, ok := s.replicated.offset(group, tp); ok {
 		fx.Notes = append(fx.Notes, ledger.Entry{

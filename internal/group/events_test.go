@@ -68,7 +68,7 @@ func TestOnlyKnownLeaveReasonsCountAsASlowPoll(t *testing.T) {
 		"no heartbeat from the database":     ledger.LeaveRequested,
 		"consumer poll timeout has expired.": ledger.PollTimeout,
 	} {
-		if got := leftSaying(&text).reason; got != want {
+		if got := leaveRequested(&text).reason; got != want {
 			t.Errorf("%q: got %s, want %s", text, got, want)
 		}
 	}

@@ -1,0 +1,97 @@
+package docs
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/test/harness"
+)
+
+const root = "../.."
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
+}
+
+// startNode starts a node on free ports and returns a directory in which bin/stele connects to that node.
+func startNode(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	var node harness.Node
+	err := node.Start(filepath.Join(dir, "stele-data"),
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(node.Kill)
+	addr, err := node.WaitReady(time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Mkdir(filepath.Join(dir, "bin"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	wrapper := fmt.Sprintf("#!/bin/sh\nexec %q --bootstrap-server %s \"$@\"\n", harness.MustBinary(t), addr)
+	if err := os.WriteFile(filepath.Join(dir, "bin", "stele"), []byte(wrapper), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// Each "$ " line of a console block must succeed and print the lines below it. "..." matches any output.
+func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
+	for _, page := range []string{"README.md", "docs/tutorial/getting-started.md"} {
+		t.Run(page, func(t *testing.T) {
+			dir := startNode(t)
+			var steps []string
+			for _, block := range strings.Split(read(t, filepath.Join(root, page)), "```console")[1:] {
+				block, _, _ = strings.Cut(block, "```")
+				steps = append(steps, strings.Split(block, "\n$ ")[1:]...)
+			}
+			if len(steps) == 0 {
+				t.Fatal("the page has no commands")
+			}
+			for _, step := range steps {
+				command, want, _ := strings.Cut(step, "\n")
+				var stderr strings.Builder
+				cmd := exec.CommandContext(t.Context(), "sh", "-c", command)
+				cmd.Dir, cmd.Stderr = dir, &stderr
+				got, err := cmd.Output()
+				pattern := strings.ReplaceAll(regexp.QuoteMeta(strings.TrimSpace(want)), `\.\.\.`, ".*")
+				if err != nil || !regexp.MustCompile(`(?s)^\s*`+pattern+`\s*$`).Match(got) {
+					t.Fatalf("$ %s\nerror: %v\n%sgot:\n%s\nwant:\n%s", command, err, &stderr, got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestRelativeLinksResolve(t *testing.T) {
+	link := regexp.MustCompile(`\]\(([\w./-]*)(?:#([\w-]+))?\)`)
+	for _, glob := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
+		pages, _ := filepath.Glob(filepath.Join(root, glob)) // the patterns are valid
+		for _, page := range pages {
+			for _, m := range link.FindAllStringSubmatch(read(t, page), -1) {
+				target := page
+				if m[1] != "" {
+					target = filepath.Join(filepath.Dir(page), m[1])
+				}
+				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", "[ -]") + `$`)
+				if _, err := os.Stat(target); err != nil || m[2] != "" && !heading.MatchString(read(t, target)) {
+					t.Errorf("%s: broken link %s", page, m[0])
+				}
+			}
+		}
+	}
+}
