@@ -12,20 +12,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// classic is the group protocol in which a member shares out the partitions: JoinGroup, SyncGroup, Heartbeat.
+// classic implements the classic group protocol (JoinGroup, SyncGroup, Heartbeat), in which the group leader computes
+// the assignment.
 type classic struct {
 	generation int32
 	topics     []string         // the subscription in the last JoinGroup request
 	counts     map[string]int32 // partition counts of group.watched at the last rebalance
 }
 
-// cooperative says that all assignors move partitions only after they were given back, so that those that stay are read on.
+// cooperative reports whether all configured assignors support cooperative rebalancing (KIP-429).
 func (g *group) cooperative() bool {
 	return !slices.ContainsFunc(g.c.o.Assignors, func(a Assignor) bool { return !balancers[a].IsCooperative() })
 }
 
-// live joins, takes over what it is given, and sends heartbeats until a rebalance begins.
-func (p *classic) live(g *group) error {
+// runSession joins the group, applies the assignment and sends heartbeats until the next rebalance.
+func (p *classic) runSession(g *group) error {
 	if !g.cooperative() && !g.revoke(g.c.Assignment()) {
 		return nil
 	}
@@ -48,12 +49,12 @@ func (p *classic) live(g *group) error {
 		return nil
 	}
 	if len(given) > 0 {
-		return errRejoin // so that others get them
+		return errRejoin // a second rebalance assigns the revoked partitions
 	}
-	return p.beatUntil(g)
+	return p.heartbeatLoop(g)
 }
 
-// join asks to be in the next generation.
+// join sends JoinGroup requests until the member is part of a generation or an error occurs.
 func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 	p.topics = g.topics()
 	p.watch(g, p.topics)
@@ -84,9 +85,9 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			g.id = resp.MemberID
 		case codeUnknownMemberID, codeIllegalGeneration:
 			p.generation = -1
-			g.forsake(codeError(resp.ErrorCode))
+			g.onFenced(codeError(resp.ErrorCode))
 		case codeFencedInstanceID:
-			g.forsake(codeError(resp.ErrorCode))
+			g.onFenced(codeError(resp.ErrorCode))
 			return nil, &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
 		default:
 			if retriable(resp.ErrorCode) || resp.ErrorCode == codeRebalanceInProgress {
@@ -108,7 +109,7 @@ func cloneOwned(byTopic map[string][]int32) map[string][]int32 {
 	return clone
 }
 
-// sync brings the shares, if this member made them, and fetches its own.
+// sync sends SyncGroup, with the group's assignment if this member is the leader, and returns this member's partitions.
 func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]int32, error) {
 	req := kmsg.NewPtrSyncGroupRequest()
 	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.o.GroupID, p.generation, g.id, g.instance
@@ -119,10 +120,10 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	}
 	balancer := balancers[name]
 	if balancer == nil {
-		return nil, &GroupError{g.c.o.GroupID, "join", fmt.Errorf("the group chose %q, which this member did not name", name)}
+		return nil, &GroupError{g.c.o.GroupID, "join", fmt.Errorf("the group selected assignor %q, which this member did not offer", name)}
 	}
 	if joined.LeaderID == joined.MemberID {
-		shares, err := p.share(g, balancer, joined)
+		shares, err := p.computeAssignment(g, balancer, joined)
 		if err != nil {
 			return nil, err
 		}
@@ -139,10 +140,10 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 		return nil, errRejoin
 	case codeUnknownMemberID, codeIllegalGeneration:
 		p.generation = -1
-		g.forsake(codeError(resp.ErrorCode))
+		g.onFenced(codeError(resp.ErrorCode))
 		return nil, errRejoin
 	case codeFencedInstanceID:
-		g.forsake(codeError(resp.ErrorCode))
+		g.onFenced(codeError(resp.ErrorCode))
 	}
 	if retriable(resp.ErrorCode) {
 		return nil, codeError(resp.ErrorCode)
@@ -150,8 +151,8 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	return nil, &GroupError{g.c.o.GroupID, "sync", codeError(resp.ErrorCode)}
 }
 
-// share computes the group's assignment. The leader watches the topics of all members from then on.
-func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
+// computeAssignment runs the assignor on the group leader, which from then on watches the topics of all members.
+func (p *classic) computeAssignment(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members := joined.Members
 	slices.SortFunc(members, func(a, b kmsg.JoinGroupResponseMember) int {
 		switch {
@@ -166,7 +167,7 @@ func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinG
 	})
 	shares, topics, err := balancer.MemberBalancer(members)
 	if err != nil {
-		return nil, &GroupError{g.c.o.GroupID, "share out", err}
+		return nil, &GroupError{g.c.o.GroupID, "compute the assignment", err}
 	}
 	p.watch(g, slices.Collect(maps.Keys(topics)))
 	if joined.SkipAssignment {
@@ -176,7 +177,7 @@ func (p *classic) share(g *group, balancer kgo.GroupBalancer, joined *kmsg.JoinG
 	var plan kgo.IntoSyncAssignment
 	if b, ok := shares.(kgo.GroupMemberBalancerOrError); ok {
 		if plan, err = b.BalanceOrError(counts); err != nil {
-			return nil, &GroupError{g.c.o.GroupID, "share out", err}
+			return nil, &GroupError{g.c.o.GroupID, "compute the assignment", err}
 		}
 	} else {
 		plan = shares.Balance(counts)
@@ -219,7 +220,7 @@ func (p *classic) watch(g *group, topics []string) {
 	g.watched, p.counts = topics, c.cluster.partitionCounts(topics)
 	if err != nil || len(p.counts) < len(topics) {
 		c.refreshing.wanted = true
-		c.tick()
+		c.wakeAll()
 	}
 }
 
@@ -231,8 +232,8 @@ func (p *classic) outdated(g *group) bool {
 	return !slices.Equal(p.topics, c.subscription.topics) || !maps.Equal(p.counts, c.cluster.partitionCounts(g.watched))
 }
 
-// beatUntil sends heartbeats until there is a reason to join again.
-func (p *classic) beatUntil(g *group) error {
+// heartbeatLoop sends heartbeats until the member must rejoin.
+func (p *classic) heartbeatLoop(g *group) error {
 	beat := time.NewTicker(g.c.o.HeartbeatInterval)
 	defer beat.Stop()
 	for !p.outdated(g) {
@@ -241,7 +242,7 @@ func (p *classic) beatUntil(g *group) error {
 			return g.ctx.Err()
 		case <-g.wake:
 		case <-beat.C:
-			if g.late() {
+			if g.pollExpired() {
 				g.abandon()
 				return nil
 			}
@@ -274,17 +275,17 @@ func (p *classic) heartbeat(g *group) error {
 		return errRejoin
 	case codeUnknownMemberID, codeIllegalGeneration:
 		p.generation = -1
-		g.forsake(codeError(resp.ErrorCode))
+		g.onFenced(codeError(resp.ErrorCode))
 		return errRejoin
 	case codeFencedInstanceID:
-		g.forsake(codeError(resp.ErrorCode))
+		g.onFenced(codeError(resp.ErrorCode))
 		return &GroupError{g.c.o.GroupID, "another member has the same group.instance.id", codeError(resp.ErrorCode)}
 	}
 	return &GroupError{g.c.o.GroupID, "heartbeat", codeError(resp.ErrorCode)}
 }
 
-// beat is a heartbeat of which only the sign of life matters: a rebalance is being dealt with.
-func (p *classic) beat(g *group) {
+// keepAlive sends a heartbeat and ignores the response, since a rebalance is already in progress.
+func (p *classic) keepAlive(g *group) {
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.o.GroupID, p.generation, g.id, g.instance
 	if g.id == "" {
@@ -295,7 +296,7 @@ func (p *classic) beat(g *group) {
 	_, _ = req.RequestWith(ctx, g.c.client)
 }
 
-// leave says good-bye; a static member does not, so that its partitions wait for it.
+// leave sends LeaveGroup. A static member sends none, so that it keeps its partitions across a restart (KIP-345).
 func (p *classic) leave(ctx context.Context, g *group, reason string) error {
 	if g.id == "" || g.instance != nil {
 		return nil

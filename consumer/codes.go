@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// Codes that positions depend on.
+// Kafka error codes that the consumer handles explicitly.
 const (
 	codeNone                    int16 = 0
 	codeOffsetOutOfRange        int16 = 1
@@ -29,7 +29,7 @@ const (
 	codeUnknownTopicOrPartition int16 = 3
 )
 
-// retriable says that a failure passes, with newer metadata or by itself: the position is kept.
+// retriable reports whether a request that failed with code may succeed later, possibly after a metadata refresh.
 func retriable(code int16) bool {
 	switch code {
 	case 3, 5, 6, 7, 9, 13, 14, 15, 16, 56, 74, 75, 78, 88, 100, 103:
@@ -38,7 +38,7 @@ func retriable(code int16) bool {
 	return false
 }
 
-// codeError is the error that a code stands for.
+// codeError returns the error for a Kafka error code. It never returns nil.
 func codeError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	if err == nil {

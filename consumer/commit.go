@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// CommitOption says how to commit.
+// CommitOption configures a call to [Consumer.Commit] or [Consumer.CommitPositions].
 type CommitOption func(*commitOptions)
 
 type commitOptions struct {
@@ -19,20 +19,20 @@ type commitOptions struct {
 	metadata     Optional[string]
 }
 
-// WithoutEpoch lets offsets be committed of which no epoch is known. Their next owner cannot check them: a log that was
-// cut below them goes unnoticed. Each such commit is counted, and warned of once for each group and partition.
+// WithoutEpoch allows committing offsets whose leader epoch is unknown. The partition's next owner cannot detect a log
+// truncation below such an offset. These commits are counted in [Stats], and a warning is logged once per partition.
 func WithoutEpoch() CommitOption { return func(o *commitOptions) { o.withoutEpoch = true } }
 
-// WithMetadata stores a text of the program's with the offsets. Without one the consumer notes there whether the epoch is
-// that of a consumed record, which lets the next owner find out more.
+// WithMetadata stores text as the metadata of the committed offsets. It replaces the default metadata, a marker that
+// the epoch came from a consumed record, which the next owner needs to report [CauseHistoryDiffers].
 func WithMetadata(text string) CommitOption {
 	return func(o *commitOptions) { o.metadata = Known(text) }
 }
 
-// consumedMark is the metadata of a commit whose epoch is that of a consumed batch, and not of a lookup.
+// consumedMark is the metadata of a commit whose epoch came from a consumed batch rather than from ListOffsets.
 const consumedMark = "epoch=consumed"
 
-var errNoAnswer = errors.New("consumer: the answer lacks a partition that was asked for")
+var errMissingPartition = errors.New("consumer: a requested partition is missing from the response")
 
 // commitEntry is the commit of one partition.
 type commitEntry struct {
@@ -98,13 +98,13 @@ func (c *Consumer) CommitRecords(ctx context.Context, records ...*Record) error 
 	})
 }
 
-// CommitPositions commits positions of partitions that are assigned to this consumer; if one is not, the error is a
-// NotAssignedError and nothing is sent. A position without an epoch gets that of the record before it, if it was consumed
-// since the assignment; otherwise the error is a NoEpochError, unless WithoutEpoch is given. A refusal by the coordinator
-// is a CommitError.
+// CommitPositions commits the given positions. If a partition is not assigned to this consumer or an offset is
+// negative, it returns a [NotAssignedError] and sends nothing. A position without an epoch takes the epoch of the
+// preceding record, if that was consumed under the current assignment; otherwise the call returns a [NoEpochError],
+// unless [WithoutEpoch] is given. Rejections by the coordinator are returned as a [CommitError].
 //
 // A Position does not identify its topic. Once this consumer has seen a topic recreated or restored, a position beyond
-// the current one therefore fails with ErrStalePosition; call Seek first to skip records deliberately.
+// the current one therefore fails with [ErrStalePosition]; call Seek first to skip records deliberately.
 func (c *Consumer) CommitPositions(ctx context.Context, positions map[TopicPartition]Position, opts ...CommitOption) error {
 	return c.commit(ctx, opts, func(_ commitOptions, bound map[TopicPartition]boundPosition) {
 		for tp, pos := range positions {
@@ -125,7 +125,7 @@ func (c *Consumer) commit(
 		opt(&o)
 	}
 	c.mu.Lock()
-	c.settle()
+	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
 	choose(o, positions)
 	entries, err := c.prepare(positions, o)
@@ -157,7 +157,7 @@ func (c *Consumer) prepare(
 		case !to.Epoch.known, to.Epoch == at:
 			to.Epoch, consumed = at, true
 		}
-		// Batches of brokers from before epochs have none; that of a record that was consumed is then said to be unknown.
+		// Batches written before leader epochs existed have none, so their offsets may be committed without one.
 		if !to.Epoch.known && !(p.m.known && p.m.has && to.Offset <= p.m.pos.Offset && !p.m.pos.Epoch.known) {
 			epochless = append(epochless, tp)
 		}
@@ -185,15 +185,16 @@ func (c *Consumer) prepare(
 		c.stats.CommitsWithoutEpoch++
 		if !c.warned[tp] {
 			c.warned[tp] = true
-			c.log.Warn("commit without an epoch: whoever reads on from it cannot notice that the log was cut", "group", c.o.GroupID, "topic", tp.Topic, "partition", tp.Partition, "offset", e.Offset)
+			c.log.Warn("committing an offset without a leader epoch; the next owner cannot detect log truncation", "group", c.o.GroupID, "topic", tp.Topic, "partition", tp.Partition, "offset", e.Offset)
 		}
 	}
 	return entries, nil
 }
 
-// prepareConsumed makes what an automatic commit sends: what was consumed, where that has an epoch.
+// prepareConsumed returns the entries of an automatic commit: the uncommitted positions that have an epoch or follow a
+// consumed record. If only is empty, all partitions are considered.
 func (c *Consumer) prepareConsumed(only ...TopicPartition) map[TopicPartition]commitEntry {
-	c.settle()
+	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
 	consider := func(tp TopicPartition) {
 		p := c.parts[tp]
@@ -236,7 +237,7 @@ func ignoreStale(err error) error {
 	return err
 }
 
-// autoCommit is the automatic commit of a Poll, beside it.
+// autoCommit sends an automatic commit. Poll runs it in the background.
 func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
 	if err := ignoreStale(c.send(c.ctx, entries)); err != nil && c.ctx.Err() == nil {
 		c.log.Warn("automatic commit failed", "group", c.o.GroupID, "error", err)
@@ -273,7 +274,7 @@ func (c *Consumer) send(ctx context.Context, entries map[TopicPartition]commitEn
 		for tp := range entries {
 			switch code, ok := codes[tp]; {
 			case !ok:
-				fatal[tp] = errNoAnswer
+				fatal[tp] = errMissingPartition
 			case code == codeNone:
 			case retriable(code) || code == codeStaleMemberEpoch:
 				again[tp] = codeError(code)
@@ -375,7 +376,7 @@ func (c *Consumer) sendOnce(
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
-		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = tp.Partition, e.Offset, orMinus(e.Epoch), kmsg.StringPtr(e.metadata)
+		p.Partition, p.Offset, p.LeaderEpoch, p.Metadata = tp.Partition, e.Offset, toWire(e.Epoch), kmsg.StringPtr(e.metadata)
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	resp, err := req.RequestWith(ctx, c.client)
@@ -414,7 +415,7 @@ func (c *Consumer) applyCommit(
 // fetchCommitted sends OffsetFetch for partitions, each under the given topic ID.
 func (c *Consumer) fetchCommitted(
 	ctx context.Context, ids map[TopicPartition][16]byte,
-) (map[TopicPartition]answer, error) {
+) (map[TopicPartition]offsetResponse, error) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.RequireStable = true
 	g := kmsg.NewOffsetFetchRequestGroup()
@@ -445,42 +446,42 @@ func (c *Consumer) fetchCommitted(
 	c.mu.Lock()
 	c.commitsByID = resp.Version >= topicIDVersion
 	c.mu.Unlock()
-	results := map[partitionKey]answer{}
+	results := map[partitionKey]offsetResponse{}
 	top := resp.ErrorCode
 	for _, g := range resp.Groups {
 		fill(&top, g.ErrorCode)
 		for _, t := range g.Topics {
 			for _, p := range t.Partitions {
-				results[topicKey{t.Topic, t.TopicID}.in(resp.Version, p.Partition)] = answer{
+				results[topicKey{t.Topic, t.TopicID}.in(resp.Version, p.Partition)] = offsetResponse{
 					code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch,
 					consumed: p.Metadata != nil && *p.Metadata == consumedMark,
 				}
 			}
 		}
 	}
-	answers := map[TopicPartition]answer{}
+	responses := map[TopicPartition]offsetResponse{}
 	for tp, id := range ids {
 		if top != codeNone {
-			answers[tp] = answer{code: top}
+			responses[tp] = offsetResponse{code: top}
 		} else if a, ok := results[topicKey{tp.Topic, id}.in(resp.Version, tp.Partition)]; ok {
-			answers[tp] = a
+			responses[tp] = a
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// askCommitted asks the coordinator for the committed offsets of partitions that begin.
-func (c *Consumer) askCommitted(ctx context.Context, questions []asked) (map[TopicPartition]answer, error) {
+// requestCommitted fetches the committed offsets of newly assigned partitions.
+func (c *Consumer) requestCommitted(ctx context.Context, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
 	ids := map[TopicPartition][16]byte{}
-	for _, a := range questions {
+	for _, a := range requests {
 		ids[a.p.tp] = a.q.id
 	}
-	answers, err := c.fetchCommitted(ctx, ids)
-	for tp, a := range answers {
+	responses, err := c.fetchCommitted(ctx, ids)
+	for tp, a := range responses {
 		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch || a.code == codeFencedMemberEpoch {
-			a.err = codeError(a.code) // a rebalance is under way, and decides
-			answers[tp] = a
+			a.err = codeError(a.code) // retry until the rebalance in progress completes
+			responses[tp] = a
 		}
 	}
-	return answers, err
+	return responses, err
 }

@@ -16,44 +16,46 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// Consumer reads partitions. Poll and Records belong to one goroutine at a time; all other methods may be called by any.
+// Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll or Records; all other
+// methods are safe for concurrent use.
 type Consumer struct {
 	o      Options
-	t      tuning
+	t      machineConfig
 	log    *slog.Logger
 	client *kgo.Client
 
-	ctx    context.Context // of all that runs in the background
+	ctx    context.Context // ends the background goroutines
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	polling atomic.Bool
-	polled  chan struct{} // a Poll has ended
-	wake    chan struct{} // for the loop that asks
-	ready   chan struct{} // for Poll
-	jobs    chan job      // of a rebalance, to be done inside Poll
-	// committer is taken while a commit is under way, so that an older one cannot overtake a newer one.
+	polled  chan struct{} // signaled when Poll returns
+	wake    chan struct{} // wakes requestLoop
+	ready   chan struct{} // wakes Poll
+	jobs    chan job      // rebalance steps to run inside Poll
+	// committer is a semaphore that serializes commits, so that an older one cannot overwrite a newer one. It is
+	// acquired before mu.
 	committer chan struct{}
 
-	mu           sync.Mutex // over all below; never held over IO or a callback
+	mu           sync.Mutex // guards the fields below; never held during I/O or a callback
 	closed       bool
 	parts        map[TopicPartition]*partition
-	turn         []TopicPartition // whose records Poll returns next
+	order        []TopicPartition // round-robin order in which Poll serves partitions
 	cluster      cluster
 	refreshing   refresher
 	fetchers     map[int32]*fetcher
-	versions     map[int32]int16 // OffsetForLeaderEpoch's newest, by node
+	versions     map[int32]int16 // highest OffsetForLeaderEpoch version, by broker
 	subscription subscription
 	member       *membership
 	group        *group
-	out          *Fetch                           // what the last Poll returned
+	out          *Fetch                           // returned by the last Poll
 	changes      chan struct{}                    // closed when a position may have changed
 	released     map[TopicPartition]boundPosition // last positions of partitions that are no longer assigned
 	events       []ResetEvent
 	raised       []error
 	stats        Stats
-	warned       map[TopicPartition]bool // of epoch-less commits
-	idleSince    time.Time               // since when no Poll runs
+	warned       map[TopicPartition]bool // a commit without an epoch was logged
+	idleSince    time.Time               // when the last Poll returned; zero during Poll
 	lastCommit   time.Time
 	committing   bool
 	commits      uint64 // sequence number of the last prepared commit
@@ -61,18 +63,18 @@ type Consumer struct {
 	failedLast   bool   // no Fetch was returned since the last partition failure
 }
 
-// Stats counts what happened since New.
+// Stats holds a consumer's cumulative counters.
 type Stats struct {
-	Records int64 // handed to the program
+	Records int64 // returned by Poll; an upper bound on the records consumed
 	Resets  map[Cause]int64
-	// Transient counts how often an offset within the log was refused for a while.
+	// Transient counts OFFSET_OUT_OF_RANGE errors for positions that proved valid and were kept.
 	Transient int64
-	// CommitsWithoutEpoch counts partitions committed by offset alone: their next owner cannot check it.
+	// CommitsWithoutEpoch counts partition offsets committed without a leader epoch; see [WithoutEpoch].
 	CommitsWithoutEpoch int64
 	Rebalances          int64
 }
 
-// Stats is a copy of the counters.
+// Stats returns a snapshot of the counters.
 func (c *Consumer) Stats() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -81,7 +83,8 @@ func (c *Consumer) Stats() Stats {
 	return s
 }
 
-// New makes a consumer. It connects when it is first used.
+// New returns a consumer, or an error if the options are invalid. The consumer connects on first use. Call
+// [Consumer.Close] to release it.
 func New(o Options) (*Consumer, error) {
 	if err := o.complete(); err != nil {
 		return nil, err
@@ -94,12 +97,12 @@ func New(o Options) (*Consumer, error) {
 		changes: make(chan struct{}), stats: Stats{Resets: map[Cause]int64{}},
 		released: map[TopicPartition]boundPosition{},
 	}
-	c.t = tuning{
+	c.t = machineConfig{
 		policy: o.Reset, group: o.GroupID, commits: o.GroupID != "",
 		retryBackoff: o.RetryBackoff, retryBackoffMax: o.RetryBackoffMax, requestTimeout: o.RequestTimeout,
 		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, lastEpoch: o.CheckOnFetch,
 	}
-	versions := kversion.Tip() // ends before the versions that commit by topic ID
+	versions := kversion.Tip() // lacks the versions that commit by topic ID
 	versions.SetMaxKeyVersion(kmsg.OffsetCommit.Int16(), topicIDVersion)
 	versions.SetMaxKeyVersion(kmsg.OffsetFetch.Int16(), topicIDVersion)
 	maxResponse := int32(min(max(100<<20, int64(o.FetchMaxBytes)*3/2), 1<<30)) // the client allows at most 1 GiB
@@ -125,7 +128,7 @@ func New(o Options) (*Consumer, error) {
 	if len(o.Topics) > 0 || o.TopicPattern != nil {
 		c.subscription, c.group = newSubscription(o.Topics, o.TopicPattern), newGroup(c)
 	}
-	c.wg.Go(c.ask)
+	c.wg.Go(c.requestLoop)
 	return c, nil
 }
 
@@ -162,13 +165,13 @@ func (c *Consumer) subscribe(s subscription) error {
 	c.subscription, c.refreshing.wanted = s, true
 	signal(c.group.wake)
 	signal(c.ready)
-	c.tick()
+	c.wakeAll()
 	return nil
 }
 
-// Assign sets the partitions to read, each from its committed offset if there is a group and it has one, else by the
-// reset policy, or from where Seek says. Those that stay keep their positions. It is not for a consumer with a
-// subscription.
+// Assign replaces the set of partitions to read, without group membership. Partitions that remain assigned keep their
+// positions. Unless Seek is called, a new partition starts at its committed offset or, if it has none, as the reset
+// policy specifies. Assign fails if the consumer has a subscription, and with [ErrClosed].
 func (c *Consumer) Assign(partitions ...TopicPartition) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -178,13 +181,13 @@ func (c *Consumer) Assign(partitions ...TopicPartition) error {
 	if c.group != nil {
 		return errAssignAndSubscribe
 	}
-	c.own(partitions, nil)
+	c.setAssignment(partitions, nil)
 	return nil
 }
 
-// own replaces the assignment. ids holds the topic IDs of a KIP-848 assignment, and is otherwise nil.
-func (c *Consumer) own(partitions []TopicPartition, ids map[string][16]byte) {
-	c.settle()
+// setAssignment replaces the assignment. ids holds the topic IDs of a KIP-848 assignment, and is otherwise nil.
+func (c *Consumer) setAssignment(partitions []TopicPartition, ids map[string][16]byte) {
+	c.advancePositions()
 	keep := map[TopicPartition]bool{}
 	for _, tp := range partitions {
 		keep[tp] = true
@@ -195,8 +198,8 @@ func (c *Consumer) own(partitions []TopicPartition, ids map[string][16]byte) {
 		p.m.previous = c.released[tp]
 		delete(c.released, tp)
 		c.parts[tp] = p
-		c.turn = append(c.turn, tp)
-		c.teach(p)
+		c.order = append(c.order, tp)
+		c.applyMetadata(p)
 		if !p.m.described {
 			c.refreshing.wanted = true
 		}
@@ -207,11 +210,11 @@ func (c *Consumer) own(partitions []TopicPartition, ids map[string][16]byte) {
 			delete(c.parts, tp)
 		}
 	}
-	c.turn = slices.DeleteFunc(c.turn, func(tp TopicPartition) bool { return !keep[tp] })
-	c.tick()
+	c.order = slices.DeleteFunc(c.order, func(tp TopicPartition) bool { return !keep[tp] })
+	c.wakeAll()
 }
 
-// Assignment is the partitions that belong to this consumer now, in order.
+// Assignment returns the assigned partitions, sorted by topic and partition.
 func (c *Consumer) Assignment() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -222,7 +225,7 @@ func (c *Consumer) Assignment() []TopicPartition {
 // affected. Partitions that are not assigned are ignored.
 func (c *Consumer) Pause(partitions ...TopicPartition) { c.pause(true, partitions) }
 
-// Resume goes on with paused partitions.
+// Resume reverses [Consumer.Pause]. Partitions that are not assigned are ignored.
 func (c *Consumer) Resume(partitions ...TopicPartition) { c.pause(false, partitions) }
 
 func (c *Consumer) pause(paused bool, partitions []TopicPartition) {
@@ -233,18 +236,20 @@ func (c *Consumer) pause(paused bool, partitions []TopicPartition) {
 			p.paused, p.m.outage = paused, outage{}
 		}
 	}
-	c.tick()
+	c.wakeAll()
 	signal(c.ready)
 }
 
-// Paused is the paused partitions, in order.
+// Paused returns the paused partitions, sorted by topic and partition.
 func (c *Consumer) Paused() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.DeleteFunc(sortedKeys(c.parts), func(tp TopicPartition) bool { return !c.parts[tp].paused })
 }
 
-// Seek sets the position of a partition. One with an epoch is checked before it is read from.
+// Seek sets the position of a partition and discards its buffered records. The offset must not be negative. A position
+// with an epoch is validated against the leader's log before the next fetch (KIP-320). Seek and its variants return a
+// [NotAssignedError] for a partition that is not assigned.
 func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 	if to.Offset < 0 {
 		return errors.New("consumer: Seek to a negative offset")
@@ -252,19 +257,20 @@ func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 	return c.seek(tp, func(m *machine, now time.Time) effects { return m.seek(to, now) })
 }
 
-// SeekToBeginning sets the positions of partitions to the log start; it is looked up when they are next read.
+// SeekToBeginning moves the given partitions to their log start offsets, which are looked up in the background.
 func (c *Consumer) SeekToBeginning(partitions ...TopicPartition) error {
 	return c.seekAll(ResetEarliest, partitions)
 }
 
-// SeekToEnd sets the positions of partitions to the end; it is looked up when they are next read.
+// SeekToEnd moves the given partitions to their high watermarks, or last stable offsets with [ReadCommitted]. The
+// offsets are looked up in the background; call [Consumer.Position] to wait for them.
 func (c *Consumer) SeekToEnd(partitions ...TopicPartition) error {
 	return c.seekAll(ResetLatest, partitions)
 }
 
-// SeekToNearest mends a position: after a LogTruncationError it goes to where the histories part, or to the log start
-// where that is not known; after an OffsetOutOfRangeError to the end of the log that it was beyond. A position that is
-// good stays.
+// SeekToNearest moves an invalid position to the nearest valid one. After a [LogTruncationError] that is the first
+// divergent offset, or the log start if it is unknown. After an [OffsetOutOfRangeError] it is the log start or the log
+// end, whichever is closer. A valid position is unchanged.
 func (c *Consumer) SeekToNearest(tp TopicPartition) error {
 	return c.seek(tp, func(m *machine, now time.Time) effects { return m.seekNearest(now) })
 }
@@ -285,26 +291,26 @@ func (c *Consumer) seek(tp TopicPartition, to func(*machine, time.Time) effects)
 	if p == nil {
 		return &NotAssignedError{[]TopicPartition{tp}}
 	}
-	c.settle()
-	c.follow(p, to(p.m, time.Now()))
+	c.advancePositions()
+	c.applyEffects(p, to(p.m, time.Now()))
 	if p.m.outdated() {
 		c.refreshing.wanted = true
 	}
-	c.tick()
+	c.wakeAll()
 	return nil
 }
 
-// Close commits what was consumed, unless DisableAutoCommit says otherwise, tells OnRevoked, leaves the group and ends
-// all that runs. ctx bounds the talk with brokers; a Poll under way returns ErrClosed. It must not be called in a callback.
-// The error is that of the commit.
+// Close commits the consumed positions unless DisableAutoCommit is set, calls OnRevoked, leaves the group and stops all
+// background work. It returns the error of the commit. ctx and RequestTimeout bound the requests. A concurrent Poll
+// returns [ErrClosed], and later calls to Close do nothing. Close must not be called from a callback.
 func (c *Consumer) Close(ctx context.Context) error {
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()
 		return nil
 	}
-	c.settle()
-	c.giveBack()
+	c.advancePositions()
+	c.requeue()
 	c.closed = true
 	c.mu.Unlock()
 	signal(c.ready)
@@ -326,7 +332,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	return err
 }
 
-// leave gives the partitions back.
+// leave makes the final commit and releases the assignment.
 func (c *Consumer) leave(ctx context.Context) (err error) {
 	if c.group != nil {
 		return c.group.leave(ctx)
@@ -336,12 +342,12 @@ func (c *Consumer) leave(ctx context.Context) (err error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.own(nil, nil)
+	c.setAssignment(nil, nil)
 	return err
 }
 
-// tick makes the loop that asks look again, and the fetchers.
-func (c *Consumer) tick() {
+// wakeAll wakes requestLoop, the fetchers and waiting Position calls.
+func (c *Consumer) wakeAll() {
 	close(c.changes)
 	c.changes = make(chan struct{})
 	signal(c.wake)
@@ -350,7 +356,7 @@ func (c *Consumer) tick() {
 	}
 }
 
-// signal wakes whoever waits at a channel of one place.
+// signal sends on a channel of capacity one without blocking.
 func signal(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -370,8 +376,8 @@ func (c *Consumer) raise(err error) {
 // maxRaised bounds the errors queued for Poll. A failure that persists is raised again by its next retry.
 const maxRaised = 64
 
-// follow does what follows from an event of a partition.
-func (c *Consumer) follow(p *partition, eff effects) {
+// applyEffects carries out the effects returned by a partition's state machine.
+func (c *Consumer) applyEffects(p *partition, eff effects) {
 	if eff.discard {
 		c.discard(p)
 	}
@@ -393,19 +399,20 @@ func (c *Consumer) follow(p *partition, eff effects) {
 	}
 }
 
-// report logs an event. What the program asked for is no warning, nor the beginning of a partition that no group reads.
+// report logs a reset event. Seeks and the initial position of a consumer without a group are logged at INFO, all
+// others at WARN.
 func (c *Consumer) report(ev ResetEvent) {
 	level := slog.LevelWarn
 	if ev.Cause == CauseSeek || ev.Cause == CauseNoCommit && ev.Group == "" {
 		level = slog.LevelInfo
 	}
 	args := []any{"topic", ev.Topic, "partition", ev.Partition, "from", ev.From.String(), "to", ev.To.String(), "cause", string(ev.Cause), "policy", ev.Policy.String(),
-		"log_start", ev.LogStart.String(), "log_end", ev.LogEnd.String(), "leader", ev.Leader, "leader_epoch", ev.LeaderEpoch.String()}
+		"logStart", ev.LogStart.String(), "logEnd", ev.LogEnd.String(), "leader", ev.Leader, "leaderEpoch", ev.LeaderEpoch.String()}
 	if ev.Group != "" {
 		args = append(args, "group", ev.Group)
 	}
 	if ev.Divergent.known {
-		args = append(args, "divergent", ev.Divergent.String(), "at_most", ev.AtMost)
+		args = append(args, "divergent", ev.Divergent.String(), "atMost", ev.AtMost)
 	}
 	if ev.Skipped > 0 {
 		args = append(args, "skipped", ev.Skipped)

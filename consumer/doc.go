@@ -1,6 +1,6 @@
-// Package consumer reads records from Apache Kafka and from Stele, alone or as a member of a group, and always knows
-// where it is: each position carries the epoch of the last record before it, so that a log that was cut below the
-// position is noticed, and nothing moves a position without saying so.
+// Package consumer reads records from Apache Kafka or Stele, standalone or as a member of a consumer group. It tracks
+// the leader epoch of every position to detect log truncation (KIP-320), and reports every offset reset. Start with
+// [New], [Options] and [Consumer.Records]:
 //
 //	c, err := consumer.New(consumer.Options{
 //		BootstrapServers: []string{"127.0.0.1:9092"},
@@ -22,28 +22,32 @@
 //
 // # Positions
 //
-// The position of a partition is the offset of the next record, together with the epoch of the record before it. It
-// follows the loop that reads: it is after the last record that the loop has taken, and records of a [Fetch] that no
-// loop took come again with the next Poll. [Consumer.Commit] commits the positions, with their epochs; so does the
-// automatic commit, during Poll, before partitions are given away and at Close.
+// A partition's [Position] is the offset of the next record and the leader epoch of the previous one. It advances as
+// iterators yield records; the next Poll returns again any records of a [Fetch] that were not yielded.
+// [Consumer.Commit] commits the positions. By default they are also committed periodically during Poll, before
+// partitions are revoked, and on Close. A commit carries the epoch of the last consumed record, not that of the
+// current leader, so that the partition's next owner can validate it.
 //
-// When the leader of a partition changes, the position is checked against the new leader's log. If records below it
-// were cut (an election that was not clean), a [Consumer] with a reset policy goes on at the first offset that
-// differs, whatever the policy is, and says so in a [ResetEvent]; one without a policy fails with a
-// [LogTruncationError]. An offset out of range is looked into before anything moves: only an answer by the leader
-// counts, and what passes by itself (a high watermark that lags) is waited for. The committed epoch is always that of
-// the last record consumed, never that of the current leader: it is a claim about records, and the claim is checked
-// when the next owner of the partition begins.
+// After a leader change, the position is validated against the new leader's log. If the log was truncated below it,
+// for example by an unclean leader election, the consumer resumes at the first divergent offset and emits a
+// [ResetEvent]. With [ResetNone], Poll returns a [LogTruncationError] instead. OFFSET_OUT_OF_RANGE causes a reset
+// only once the leader confirms that the position is invalid; transient causes, such as a lagging high watermark, are
+// retried.
 //
 // # Records
 //
-// A [Record] is safe to keep. [Options.ReuseRecords] avoids the copy that this takes; a record is then valid only in
-// the loop iteration that received it.
+// A [Record] is safe to keep. [Options.ReuseRecords] avoids the copy that this requires; a record is then valid only
+// in the loop iteration that received it.
 //
 // # Groups
 //
-// With a GroupID the partitions are shared out among the members of the group, by the classic protocol or that of
-// KIP-848. The callbacks of a rebalance and OnReset run inside Poll, on the goroutine that calls it, so that all
-// records returned before have been dealt with and a commit in OnRevoked is safe. A program that does not call Poll
-// for max.poll.interval.ms loses its partitions, as in Kafka.
+// A consumer with a subscription joins its group using the classic or the KIP-848 protocol. As in Kafka, it loses its
+// partitions if Poll is not called for max.poll.interval.ms.
+//
+// # Concurrency
+//
+// Only one goroutine at a time may poll; the other methods of [Consumer] are safe for concurrent use. Fetches,
+// heartbeats and metadata refreshes run in the background until Close. The rebalance callbacks and OnReset run inside
+// Poll or Close, on the calling goroutine and with no lock held. An application that finishes processing its records
+// before it polls again can therefore commit safely in OnRevoked.
 package consumer

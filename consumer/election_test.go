@@ -12,26 +12,25 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// cut is a partition of two replicas: one has first records, the other was cut off and the leader went on to all.
-type cut struct {
+// laggingPair is a partition with two replicas, of which the follower is down and has a shorter log.
+type laggingPair struct {
 	t              *testing.T
 	nodes          []*node
 	admin          *kadm.Client
 	client         *kgo.Client
 	topic          string
-	leader, behind int // nodes
+	leader, behind int // node IDs
 }
 
-// cutOff makes a topic in which the leader's log is all long, and that of a replica that is out of sync and down is
-// first long.
-func cutOff(t *testing.T, nodes []*node, first, all int) *cut {
+// newLaggingPair creates a topic whose leader's log ends at offset all and whose stopped follower's log ends at first.
+func newLaggingPair(t *testing.T, nodes []*node, first, all int) *laggingPair {
 	t.Helper()
 	var seeds []string
 	for _, n := range nodes {
 		seeds = append(seeds, n.addr)
 	}
-	c := &cut{t: t, nodes: nodes}
-	c.client, c.admin = clientOf(t, kgo.SeedBrokers(seeds...), kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.ProducerBatchMaxBytes(1000), kgo.RetryTimeout(patience))
+	c := &laggingPair{t: t, nodes: nodes}
+	c.client, c.admin = clientOf(t, kgo.SeedBrokers(seeds...), kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite(), kgo.ProducerBatchMaxBytes(1000), kgo.RetryTimeout(testTimeout))
 	yes, one := "true", "1"
 	c.topic = created(t, c.admin, 1, 2, map[string]*string{"unclean.leader.election.enable": &yes, "min.insync.replicas": &one})
 	p := c.detail()
@@ -42,7 +41,7 @@ func cutOff(t *testing.T, nodes []*node, first, all int) *cut {
 		}
 	}
 	produced(t, c.client, c.topic, 1, 0, first)
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	eventually(t, "the records at both", func() bool {
 		ends, err := c.admin.ListEndOffsets(ctx, c.topic)
@@ -55,9 +54,9 @@ func cutOff(t *testing.T, nodes []*node, first, all int) *cut {
 	return c
 }
 
-func (c *cut) node(id int) *node { return c.nodes[id-1] }
+func (c *laggingPair) node(id int) *node { return c.nodes[id-1] }
 
-func (c *cut) detail() kadm.PartitionDetail {
+func (c *laggingPair) detail() kadm.PartitionDetail {
 	ctx, cancel := contextFor(2 * time.Second)
 	defer cancel()
 	m, err := c.admin.Metadata(ctx, c.topic)
@@ -67,8 +66,8 @@ func (c *cut) detail() kadm.PartitionDetail {
 	return m.Topics[c.topic].Partitions[0]
 }
 
-// elect kills the leader and starts the other again, which then leads with its shorter log.
-func (c *cut) elect() {
+// elect kills the leader and restarts the follower, which wins an unclean election.
+func (c *laggingPair) elect() {
 	c.t.Helper()
 	c.node(c.leader).Kill()
 	if err := c.node(c.behind).launch(); err != nil {
@@ -78,13 +77,14 @@ func (c *cut) elect() {
 }
 
 func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
-	// Three nodes; an out-of-sync replica that ends at 90 is elected while a consumer is at 120: exactly one event, the position 90, and the next record has the new epoch. A member of a group that comes back to a commit made at 120 finds out as well, and one that committed by offset alone does not.
+	// When a replica whose log ends at 90 is elected, a consumer at 120 emits one event and resumes at 90 in the new
+	// epoch. A member that restarts from a commit at 120 also detects the truncation, unless the commit has no epoch.
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("kills nodes")
 	}
 	nodes := cluster3(t)
-	c := cutOff(t, nodes, 90, 120)
+	c := newLaggingPair(t, nodes, 90, 120)
 	var seeds []string
 	for _, n := range nodes {
 		seeds = append(seeds, n.addr)
@@ -100,7 +100,7 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 				events = append(events, ev)
 			}})
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
 	defer cancel()
 	to := func(r *Consumer, offset int64) (first, last *Record) {
 		t.Helper()
@@ -128,7 +128,7 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 	if err := member.Commit(ctx); err != nil {
 		t.Fatal(err)
 	}
-	// As other clients do: the offset alone, or the epoch of whoever leads when the commit is made.
+	// Commit as some other clients do: without an epoch, or with the current leader's.
 	if err := c.admin.CommitAllOffsets(ctx, blind.o.GroupID, kadm.Offsets{c.topic: {0: {Topic: c.topic, At: 120, LeaderEpoch: -1}}}); err != nil {
 		t.Fatal(err)
 	}
@@ -193,7 +193,8 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 }
 
 func TestGroupThroughKillsOfNodes(t *testing.T) {
-	// Three nodes, of which each is killed and started again in turn under a producer and a group of two: every record that was acknowledged is read, none by a position that moved, and the group comes to rest.
+	// While three nodes are killed and restarted in turn, a group of two reads every acknowledged record without a
+	// reset and becomes stable again.
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("kills nodes")
@@ -225,7 +226,7 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 		if err := n.launch(); err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := contextWithPatience()
+		ctx, cancel := testContext()
 		eventually(t, "all replicas in sync", func() bool {
 			m, err := admin.Metadata(ctx, topic, "__consumer_offsets")
 			ok := err == nil

@@ -17,14 +17,14 @@ func contextFor(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
 }
 
-func contextWithPatience() (context.Context, context.CancelFunc) { return contextFor(patience) }
+func testContext() (context.Context, context.CancelFunc) { return contextFor(testTimeout) }
 
-// at1000 is a cluster whose first partition holds 1000 records of epoch 5, and a consumer that has read them all.
+// at1000 returns a cluster whose first partition holds 1000 records of epoch 5, and a consumer that has read them all.
 func at1000(t *testing.T, change func(*Options)) (*scriptedCluster, *reader) {
 	t.Helper()
 	s := script(t, 2)
 	s.set(func() {
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 1000)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 1000)
 		s.commits[0] = scriptedCommit{900, 5, consumedMark}
 	})
 	r := s.read(change)
@@ -32,19 +32,20 @@ func at1000(t *testing.T, change func(*Options)) (*scriptedCluster, *reader) {
 	return s, r
 }
 
-// elected makes node 2 the leader in epoch 6, and tells the consumer by refusing its next fetch.
-func (s *scriptedCluster) elected(reigns []reign, end int64) {
-	s.set(func() { s.logs[0].elect(2, 6, reigns, end) })
+// elected makes node 2 the leader in epoch 6. The consumer finds out when its next fetch is rejected.
+func (s *scriptedCluster) elected(entries []epochEntry, end int64) {
+	s.set(func() { s.logs[0].elect(2, 6, entries, end) })
 }
 
 func reset(o *Options, p ResetPolicy) { o.Reset = p }
 
-func TestE092_a_position_that_is_still_right_stays(t *testing.T) {
-	// Position (1000,5), the leader epoch goes from 5 to 6, and the answer is (5,1200): one question with current 6, asked 5; reading goes on at 1000.
+func TestE092_valid_position_survives_a_leader_change(t *testing.T) {
+	// After a leader change from epoch 5 to 6, position (1000,5) is validated with one request and kept, because epoch
+	// 5 ends at 1200.
 	t.Parallel()
 	s, r := at1000(t, nil)
 	before := len(s.noted("epoch"))
-	s.elected([]reign{{5, 0}, {6, 1200}}, 1300)
+	s.elected([]epochEntry{{5, 0}, {6, 1200}}, 1300)
 	if got := r.upTo(1300); len(got) != 300 || got[0] != "1000@5" {
 		t.Errorf("%d records, from %s", len(got), got[0])
 	}
@@ -56,11 +57,12 @@ func TestE092_a_position_that_is_still_right_stays(t *testing.T) {
 	}
 }
 
-func TestE093_a_cut_log_is_gone_on_with_where_it_was_cut(t *testing.T) {
-	// The answer (5,900) with the policy latest: reading goes on at 900, not at the end, with an event truncated 1000 -> 900. With the policy none: an error, divergent (900,5).
+func TestE093_resumes_at_the_truncation_offset(t *testing.T) {
+	// If epoch 5 ends at 900, a consumer at 1000 resumes at 900 with a truncation event, even under the policy latest.
+	// Under the policy none it returns an error with the divergent position (900,5).
 	t.Parallel()
 	s, r := at1000(t, nil)
-	s.elected([]reign{{5, 0}, {6, 900}}, 1200)
+	s.elected([]epochEntry{{5, 0}, {6, 900}}, 1200)
 	if got := r.upTo(1200); len(got) != 300 || got[0] != "900@6" {
 		t.Errorf("%d records, from %s", len(got), got[0])
 	}
@@ -80,7 +82,7 @@ func TestE093_a_cut_log_is_gone_on_with_where_it_was_cut(t *testing.T) {
 	}
 
 	s, r = at1000(t, func(o *Options) { reset(o, ResetNone) })
-	s.elected([]reign{{5, 0}, {6, 900}}, 1200)
+	s.elected([]epochEntry{{5, 0}, {6, 900}}, 1200)
 	err := r.fails()
 	var cut *LogTruncationError
 	if !errors.As(err, &cut) || cut.Position != (Position{1000, Known[int32](5)}) || cut.Divergent != Known(Position{900, Known[int32](5)}) || cut.TopicPartition != tp0 {
@@ -101,11 +103,12 @@ func TestE093_a_cut_log_is_gone_on_with_where_it_was_cut(t *testing.T) {
 	}
 }
 
-func TestE094_an_epoch_that_nobody_knows(t *testing.T) {
-	// The answer (-1,-1): the policy earliest resets by policy, none is a truncation error without a divergent offset.
+func TestE094_epoch_unknown_to_the_leader(t *testing.T) {
+	// If the leader returns (-1,-1) for the epoch, the reset policy applies; the policy none returns a truncation error
+	// without a divergent offset.
 	t.Parallel()
 	s, r := at1000(t, func(o *Options) { reset(o, ResetEarliest) })
-	s.elected([]reign{{4, 0}}, 2000)
+	s.elected([]epochEntry{{4, 0}}, 2000)
 	if got := r.upTo(2000); got[0] != "0@4" {
 		t.Errorf("from %s", got[0])
 	}
@@ -113,21 +116,22 @@ func TestE094_an_epoch_that_nobody_knows(t *testing.T) {
 		t.Errorf("events %+v", ev)
 	}
 	s, r = at1000(t, func(o *Options) { reset(o, ResetNone) })
-	s.elected([]reign{{4, 0}}, 2000)
+	s.elected([]epochEntry{{4, 0}}, 2000)
 	var cut *LogTruncationError
 	if err := r.fails(); !errors.As(err, &cut) || cut.Divergent.known {
 		t.Errorf("error %v", err)
 	}
 }
 
-func TestE095_moved_as_far_as_was_read_of_the_older_epoch(t *testing.T) {
-	// Consumed {1:0, 4:500, 5:650} up to (1000,5), the leader has {1:0, 4:500, 6:700}: reading goes on at 650. Begun again from the commit alone: at 700, and the event says "at most".
+func TestE095_history_bounds_the_divergence_offset(t *testing.T) {
+	// With consumed epochs {1:0, 4:500, 5:650} and leader epochs {1:0, 4:500, 6:700}, a consumer at (1000,5) resumes at
+	// 650. Restarted from the commit, without history, it resumes at 700 and sets AtMost.
 	t.Parallel()
 	s := script(t, 2)
-	s.set(func() { s.logs[0].elect(1, 5, []reign{{1, 0}, {4, 500}, {5, 650}}, 1000) })
+	s.set(func() { s.logs[0].elect(1, 5, []epochEntry{{1, 0}, {4, 500}, {5, 650}}, 1000) })
 	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	r.upTo(1000)
-	cut := []reign{{1, 0}, {4, 500}, {6, 700}}
+	cut := []epochEntry{{1, 0}, {4, 500}, {6, 700}}
 	s.elected(cut, 1200)
 	if got := r.upTo(1200); got[0] != "650@4" {
 		t.Errorf("went on with %s", got[0])
@@ -145,14 +149,16 @@ func TestE095_moved_as_far_as_was_read_of_the_older_epoch(t *testing.T) {
 	}
 }
 
-func TestE096_a_longer_stranger_is_found_out(t *testing.T) {
-	// Consumed {0:0, 5:50} up to (100,5); {0:0, 3:50, 6:120} is elected: reading goes on at 50. Begun again from (100,5) alone: it stays, with the event history-differs; unless the epoch is not known to be a consumed batch's.
+func TestE096_divergence_of_a_longer_log(t *testing.T) {
+	// With consumed epochs {0:0, 5:50} and leader epochs {0:0, 3:50, 6:120}, a consumer at (100,5) resumes at 50.
+	// Restarted from the commit it keeps the position, and reports history-differs if the epoch came from a consumed
+	// batch.
 	t.Parallel()
 	s := script(t, 2)
-	s.set(func() { s.logs[0].elect(1, 5, []reign{{0, 0}, {5, 50}}, 100) })
+	s.set(func() { s.logs[0].elect(1, 5, []epochEntry{{0, 0}, {5, 50}}, 100) })
 	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	r.upTo(100)
-	s.elected([]reign{{0, 0}, {3, 50}, {6, 120}}, 150)
+	s.elected([]epochEntry{{0, 0}, {3, 50}, {6, 120}}, 150)
 	if got := r.upTo(150); got[0] != "50@3" || len(got) != 100 {
 		t.Errorf("went on with %s", got[0])
 	}
@@ -175,9 +181,10 @@ func TestE096_a_longer_stranger_is_found_out(t *testing.T) {
 	}
 }
 
-func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
-	// OffsetForLeaderEpoch answered 74, 75, 6 or 78: no move, metadata is asked for, then the position is checked.
-	// A commit meanwhile stores the consumed position with its epoch.
+func TestE097_validation_is_retried(t *testing.T) {
+	// After OffsetForLeaderEpoch fails with FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER or
+	// OFFSET_NOT_AVAILABLE, the consumer refreshes metadata and validates again. A commit meanwhile stores the consumed
+	// position with its epoch.
 	t.Parallel()
 	for _, code := range []int16{74, 75, 6, 78} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
@@ -189,7 +196,7 @@ func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
 			refuse := make(chan struct{})
 			var refusals, metadata int
 			s.set(func() {
-				s.answer[23] = func(_ int32, req kmsg.Request) kmsg.Response {
+				s.override[23] = func(_ int32, req kmsg.Request) kmsg.Response {
 					select {
 					case <-refuse:
 						return nil
@@ -205,8 +212,8 @@ func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
 					return resp
 				}
 			})
-			s.elected([]reign{{5, 0}, {6, 1000}}, 1100)
-			ctx, cancel := contextWithPatience()
+			s.elected([]epochEntry{{5, 0}, {6, 1000}}, 1100)
+			ctx, cancel := testContext()
 			defer cancel()
 			polled := make(chan error, 1)
 			go func() {
@@ -244,17 +251,17 @@ func TestE097_questions_that_are_refused_are_asked_again(t *testing.T) {
 }
 
 func TestE098_brokers_that_cannot_check(t *testing.T) {
-	// A broker offers OffsetForLeaderEpoch up to version 2: positions are not checked, and nothing fails.
+	// Validation is skipped without an error if the broker supports OffsetForLeaderEpoch only up to v2.
 	t.Parallel()
 	s := script(t, 2)
 	s.set(func() {
 		s.max[23] = 2
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 1000)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 1000)
 		s.commits[0] = scriptedCommit{900, 5, consumedMark}
 	})
 	r := s.read(nil)
 	r.upTo(1000)
-	s.elected([]reign{{5, 0}, {6, 1000}}, 1100)
+	s.elected([]epochEntry{{5, 0}, {6, 1000}}, 1100)
 	r.upTo(1100)
 	if got := s.noted("epoch"); len(got) != 0 {
 		t.Errorf("asked %q", got)
@@ -262,19 +269,20 @@ func TestE098_brokers_that_cannot_check(t *testing.T) {
 }
 
 func TestE099_a_replica_that_lags_moves_nothing(t *testing.T) {
-	// 1 from the preferred replica: the leader is asked, with no reset and no event. The same when the choice of the replica ends while the fetch is under way.
+	// OFFSET_OUT_OF_RANGE from the preferred replica sends the consumer back to the leader without a reset, even if the
+	// preference expires during the fetch.
 	t.Parallel()
 	for _, expires := range []bool{false, true} {
 		t.Run(fmt.Sprintf("expires=%v", expires), func(t *testing.T) {
 			t.Parallel()
 			s := script(t, 2)
 			s.set(func() {
-				s.logs[0].elect(1, 5, []reign{{5, 0}}, 1000)
+				s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 1000)
 				s.logs[0].replica = 2
 				s.commits[0] = scriptedCommit{900, 5, consumedMark}
 			})
 			asked, answer := make(chan struct{}, 100), make(chan struct{})
-			s.answer[1] = func(node int32, req kmsg.Request) kmsg.Response {
+			s.override[1] = func(node int32, req kmsg.Request) kmsg.Response {
 				if node != 2 {
 					return nil
 				}
@@ -319,8 +327,9 @@ func TestE099_a_replica_that_lags_moves_nothing(t *testing.T) {
 	}
 }
 
-func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
-	// The leader says 1 at 1000. With log start 1500 and the policy earliest: 1500, below-log-start. With a log [0,800) and a known epoch: its end is asked before anything moves. With a log [0,2000): fetched again, no reset.
+func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
+	// OFFSET_OUT_OF_RANGE from the leader is diagnosed before any reset. At position 1000, a log start of 1500 causes a
+	// below-log-start reset, a log end of 800 causes epoch validation, and a log of [0,2000) causes a retry.
 	t.Parallel()
 	begin := func(t *testing.T, policy ResetPolicy, c scriptedCommit, l func(*scriptedLog)) (*scriptedCluster, *reader) {
 		s := script(t, 1)
@@ -333,7 +342,7 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 	t.Run("below", func(t *testing.T) {
 		t.Parallel()
 		short := func(l *scriptedLog) {
-			l.elect(1, 6, []reign{{6, 1500}}, 2000)
+			l.elect(1, 6, []epochEntry{{6, 1500}}, 2000)
 			l.start = 1500
 		}
 		_, r := begin(t, ResetEarliest, scriptedCommit{1000, 5, ""}, short)
@@ -356,15 +365,15 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 	})
 	t.Run("cut", func(t *testing.T) {
 		t.Parallel()
-		// The commit has no epoch: only the fetch tells. Then the same with one, which the leader changes under.
-		_, r := begin(t, ResetNearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) { l.elect(1, 6, []reign{{5, 0}}, 800) })
+		// The commit has no epoch, so only the fetch detects the problem.
+		_, r := begin(t, ResetNearest, scriptedCommit{1000, -1, ""}, func(l *scriptedLog) { l.elect(1, 6, []epochEntry{{5, 0}}, 800) })
 		if ev := r.awaitEvents(1); ev[0].Cause != CauseAboveLogEnd || ev[0].To != Known(Position{800, Known[int32](6)}) {
 			t.Errorf("events %+v", ev)
 		}
 		s, r := at1000(t, nil)
 		s.set(func() {
-			// A leader that lost records in its own reign: nothing but the fetch shows it.
-			s.logs[0].elect(1, 5, []reign{{5, 0}}, 800)
+			// The leader loses records without an epoch change, which only a fetch detects.
+			s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 800)
 		})
 		ev := r.awaitEvents(1)
 		if ev[0].Cause != CauseTruncated || ev[0].To != Known(Position{800, Known[int32](5)}) || ev[0].LogEnd != Known[int64](800) {
@@ -378,11 +387,11 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 		t.Parallel()
 		s := script(t, 1)
 		s.set(func() {
-			s.logs[0].elect(1, 6, []reign{{5, 0}}, 2000)
+			s.logs[0].elect(1, 6, []epochEntry{{5, 0}}, 2000)
 			s.commits[0] = scriptedCommit{1000, 5, ""}
 		})
 		refusals := 0
-		s.answer[1] = func(node int32, req kmsg.Request) kmsg.Response {
+		s.override[1] = func(node int32, req kmsg.Request) kmsg.Response {
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			if refusals++; refusals > 3 {
@@ -403,13 +412,14 @@ func TestE100_out_of_range_is_looked_into_before_anything_moves(t *testing.T) {
 }
 
 func TestE101_by_duration(t *testing.T) {
-	// by_duration:PT1H with records two hours and half an hour old begins at the latter. With old ones alone it waits, and begins at a new one when it arrives.
+	// by_duration:PT1H skips a record that is two hours old and starts at one that is half an hour old. If all records
+	// are too old, it waits for a new one.
 	t.Parallel()
 	ago := func(d time.Duration) int64 { return time.Now().Add(-d).UnixMilli() }
 	s := script(t, 1)
 	stamps := []int64{ago(2 * time.Hour), ago(2 * time.Hour), ago(30 * time.Minute), ago(20 * time.Minute)}
 	s.set(func() {
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 4)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 4)
 		s.logs[0].stamp = func(o int64) int64 { return stamps[o] }
 	})
 	policy, err := ParseResetPolicy("by_duration:PT1H")
@@ -422,7 +432,7 @@ func TestE101_by_duration(t *testing.T) {
 	}
 	s = script(t, 1)
 	s.set(func() {
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 2)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 2)
 		s.logs[0].stamp = func(o int64) int64 { return stamps[o] }
 	})
 	r = s.read(func(o *Options) { reset(o, policy); o.RequestTimeout = 300 * time.Millisecond })
@@ -439,8 +449,8 @@ func TestE101_by_duration(t *testing.T) {
 	}
 }
 
-func TestE101_durations_that_are_none(t *testing.T) {
-	// `by_duration`, `by_duration:-PT1H` and others that are no duration of ISO 8601 are configuration errors.
+func TestE101_invalid_durations(t *testing.T) {
+	// A missing, negative or malformed by_duration value is a configuration error.
 	t.Parallel()
 	for text, want := range map[string]time.Duration{"P7D": 7 * 24 * time.Hour, "PT0S": 0, "P1DT2H3M4.5S": 26*time.Hour + 3*time.Minute + 4500*time.Millisecond, "pt1h": time.Hour} {
 		p, err := ParseResetPolicy("by_duration:" + text)
@@ -459,8 +469,9 @@ func TestE101_durations_that_are_none(t *testing.T) {
 	}
 }
 
-func TestE102_which_metadata_is_believed(t *testing.T) {
-	// Metadata with a lower leader epoch is ignored; a new topic id is accepted at epoch 0, and the old one never again. A hint equal to the known epoch is ignored, a newer one applied, a node that is not known refused.
+func TestE102_stale_metadata_is_ignored(t *testing.T) {
+	// Metadata with a lower leader epoch or a previous topic ID is ignored; a new topic ID is accepted at epoch 0. A
+	// leader hint applies only if its epoch is newer and its broker is known.
 	t.Parallel()
 	c := newCluster()
 	told := func(id byte, node, epoch int32) {
@@ -506,13 +517,13 @@ func TestE102_which_metadata_is_believed(t *testing.T) {
 }
 
 func TestE102_a_hint_is_applied_at_once(t *testing.T) {
-	// A fetch refused with 74 that names the new leader: it is gone to without asking for metadata.
+	// The consumer follows the leader hint of a FENCED_LEADER_EPOCH response without a Metadata request.
 	t.Parallel()
 	s := script(t, 2)
 	s.set(func() {
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 1000)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 1000)
 		s.commits[0] = scriptedCommit{900, 5, consumedMark}
-		s.answer[1] = func(node int32, req kmsg.Request) kmsg.Response {
+		s.override[1] = func(node int32, req kmsg.Request) kmsg.Response {
 			resp := s.fetch(node, req.(*kmsg.FetchRequest)).(*kmsg.FetchResponse)
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -531,7 +542,7 @@ func TestE102_a_hint_is_applied_at_once(t *testing.T) {
 	s.mu.Lock()
 	before := s.metadata
 	s.mu.Unlock()
-	s.elected([]reign{{5, 0}, {6, 1000}}, 1100)
+	s.elected([]epochEntry{{5, 0}, {6, 1000}}, 1100)
 	r.upTo(1100)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -541,11 +552,12 @@ func TestE102_a_hint_is_applied_at_once(t *testing.T) {
 }
 
 func TestE104_why_the_current_epoch_is_not_committed(t *testing.T) {
-	// A commit (1000,5) finds the log cut at 900; a raw commit (1000,6) by the current leader's epoch does not, which is why it is not made.
+	// A commit with the consumed epoch, (1000,5), detects truncation at 900; one with the current leader's epoch,
+	// (1000,6), misses it.
 	t.Parallel()
 	s := script(t, 1)
 	s.set(func() {
-		s.logs[0].elect(1, 6, []reign{{5, 0}, {6, 900}}, 1200)
+		s.logs[0].elect(1, 6, []epochEntry{{5, 0}, {6, 900}}, 1200)
 		s.commits[0] = scriptedCommit{1000, 5, ""}
 	})
 	if got := s.read(nil).upTo(1200); got[0] != "900@6" {
@@ -559,10 +571,11 @@ func TestE104_why_the_current_epoch_is_not_committed(t *testing.T) {
 }
 
 func TestE105_commits_carry_epochs(t *testing.T) {
-	// A commit before consuming, after a reset to latest, carries an epoch; so does that of a bare offset equal to the position, and of one that was consumed. Of one that was not, it has to be spelled out, is counted and warned of once.
+	// Commits carry an epoch after a reset to latest, and for bare offsets that were consumed or equal the position.
+	// Other offsets require WithoutEpoch, are counted, and log one warning.
 	t.Parallel()
 	s := script(t, 1)
-	s.set(func() { s.logs[0].elect(1, 7, []reign{{5, 0}, {6, 500}}, 1000) })
+	s.set(func() { s.logs[0].elect(1, 7, []epochEntry{{5, 0}, {6, 500}}, 1000) })
 	r := s.read(nil)
 	r.awaitEvents(1)
 	committed := func(offset int64, epoch int32, metadata string) {
@@ -612,7 +625,7 @@ func TestE105_commits_carry_epochs(t *testing.T) {
 	if n := r.Stats().CommitsWithoutEpoch; n != 2 {
 		t.Errorf("counted %d", n)
 	}
-	if n := strings.Count(r.logged(), "commit without an epoch"); n != 1 {
+	if n := strings.Count(r.logged(), "without a leader epoch"); n != 1 {
 		t.Errorf("warned %d times", n)
 	}
 	var foreign *NotAssignedError

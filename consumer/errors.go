@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// ErrClosed is returned by a Consumer that was closed.
+// ErrClosed is returned by calls on a closed Consumer.
 var ErrClosed = errors.New("consumer: closed")
 
-// ErrConcurrentPoll is returned by a Poll that begins while another one runs.
+// ErrConcurrentPoll is returned by Poll if another Poll is in progress.
 var ErrConcurrentPoll = errors.New("consumer: Poll is called by two goroutines at once")
 
 // ErrStalePosition is the cause, in a CommitError, for a record or position of a log that no longer exists. Committing
@@ -36,38 +36,41 @@ func (o *outage) fail(cause error, now time.Time, requestTimeout time.Duration) 
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
 }
 
-// OffsetOutOfRangeError says that the position of a partition is not in its log, and that no reset policy is set to go
-// on by. The position stands where it was, and nothing more of the partition is read until a Seek. With a policy it is
-// returned only for a position that lies within the log and yet was refused by the leader for half a minute.
+// OffsetOutOfRangeError reports that a position is outside the partition's log and the reset policy is [ResetNone]. The
+// position is unchanged, and the partition is not read until the next seek.
+//
+// Under any policy it is also returned when the leader has rejected a valid position for 30 seconds. The consumer then
+// keeps retrying.
 type OffsetOutOfRangeError struct {
 	TopicPartition
 	Position Position
-	LogStart Offset // where known
+	LogStart Offset // may be unknown
 	LogEnd   Offset // the high watermark, or the last stable offset with read_committed
 }
 
-// Error names the partition, the position and the log's ends.
+// Error implements the error interface.
 func (e *OffsetOutOfRangeError) Error() string {
 	return fmt.Sprintf("consumer: position %v of %s is out of range: the log holds [%v, %v)", e.Position, e.TopicPartition, e.LogStart, e.LogEnd)
 }
 
-// NoOffsetError says that a partition has no committed offset, and that no reset policy is set to begin by.
+// NoOffsetError reports that a partition has no committed offset and the reset policy is [ResetNone]. The partition is
+// not read until the next seek.
 type NoOffsetError struct{ TopicPartition }
 
-// Error names the partition.
+// Error implements the error interface.
 func (e *NoOffsetError) Error() string {
 	return fmt.Sprintf("consumer: %s has no committed offset, and auto.offset.reset is none", e.TopicPartition)
 }
 
-// PartitionError is a failure of one partition that the broker reported and that does not mend by itself, such as a
-// missing right. The position is kept, and the request is made again.
+// PartitionError reports a non-retriable broker error for a partition, such as an authorization failure, or a prolonged
+// outage. After Poll returns one, the position is unchanged and the consumer keeps retrying.
 type PartitionError struct {
-	TopicPartition        // Partition is -1 when it is the topic that failed
-	Offset         Offset // of the position, where there is one
+	TopicPartition        // Partition is -1 for a topic-level error
+	Offset         Offset // the position, if there is one
 	Err            error  // a *kerr.Error, or ErrUnavailable
 }
 
-// Error names the partition, the position and the failure.
+// Error implements the error interface.
 func (e *PartitionError) Error() string {
 	if e.Partition < 0 {
 		return fmt.Sprintf("consumer: topic %s: %v", e.Topic, e.Err)
@@ -75,50 +78,50 @@ func (e *PartitionError) Error() string {
 	return fmt.Sprintf("consumer: %s at offset %v: %v", e.TopicPartition, e.Offset, e.Err)
 }
 
-// Unwrap is the failure.
+// Unwrap returns e.Err.
 func (e *PartitionError) Unwrap() error { return e.Err }
 
-// CorruptRecordError says that the bytes at an offset are damaged. The position stays before them, and they are asked
-// for again; Seek passes them by.
+// CorruptRecordError reports that the batch at Offset failed its CRC check or could not be decoded. The consumer does
+// not advance past it and fetches it again; call Seek to skip it.
 type CorruptRecordError struct {
 	TopicPartition
 	Offset int64
 	Err    error
 }
 
-// Error names the partition and the offset.
+// Error implements the error interface.
 func (e *CorruptRecordError) Error() string {
-	return fmt.Sprintf("consumer: %s is damaged at offset %d: %v", e.TopicPartition, e.Offset, e.Err)
+	return fmt.Sprintf("consumer: %s is corrupt at offset %d: %v", e.TopicPartition, e.Offset, e.Err)
 }
 
-// Unwrap is what is wrong with the bytes.
+// Unwrap returns e.Err.
 func (e *CorruptRecordError) Unwrap() error { return e.Err }
 
-// NotAssignedError says that partitions do not belong to this consumer, or no longer: they were lost or given to
-// another member. Nothing was sent.
+// NotAssignedError reports an operation on partitions that are not, or are no longer, assigned to this consumer. No
+// request was sent for them.
 type NotAssignedError struct{ Partitions []TopicPartition }
 
-// Error names the partitions.
+// Error implements the error interface.
 func (e *NotAssignedError) Error() string {
 	return "consumer: not assigned to this consumer: " + join(e.Partitions)
 }
 
-// NoEpochError says that offsets were to be committed of which the epoch is not known: the next owner of the partition
-// could not check them. Commit records or positions, or say WithoutEpoch. Nothing was sent.
+// NoEpochError reports an attempt to commit offsets whose leader epoch is unknown. Nothing was committed. Commit
+// records or positions with epochs, or pass [WithoutEpoch].
 type NoEpochError struct{ Partitions []TopicPartition }
 
-// Error names the partitions.
+// Error implements the error interface.
 func (e *NoEpochError) Error() string {
-	return "consumer: no epoch is known for the offsets of " + join(e.Partitions) + "; commit records or positions, or say WithoutEpoch"
+	return "consumer: no epoch is known for the offsets of " + join(e.Partitions) + "; commit records or positions, or pass WithoutEpoch"
 }
 
-// CommitError says that the coordinator refused a commit. Of a commit for several partitions some may have been kept.
+// CommitError lists the partitions for which a commit failed. The other partitions of the commit may have succeeded.
 type CommitError struct {
 	Group  string
 	Failed map[TopicPartition]error // each a *kerr.Error, a *NotAssignedError or ErrStalePosition
 }
 
-// Error names a failed partition and why.
+// Error describes the first failed partition and counts the others.
 func (e *CommitError) Error() string {
 	partitions := sortedKeys(e.Failed)
 	text := fmt.Sprintf("consumer: commit in group %s: %s: %v", e.Group, partitions[0], e.Failed[partitions[0]])
@@ -128,7 +131,7 @@ func (e *CommitError) Error() string {
 	return text
 }
 
-// Unwrap is the causes.
+// Unwrap returns the errors of the failed partitions, in partition order.
 func (e *CommitError) Unwrap() (causes []error) {
 	for _, tp := range sortedKeys(e.Failed) {
 		causes = append(causes, e.Failed[tp])
@@ -136,19 +139,19 @@ func (e *CommitError) Unwrap() (causes []error) {
 	return causes
 }
 
-// GroupError says that the group does not take this consumer, or that it cannot go on in it.
+// GroupError reports a failed group operation, such as a join, heartbeat or commit.
 type GroupError struct {
 	Group string
-	What  string // what was asked of the coordinator
+	What  string // the operation that failed
 	Err   error
 }
 
-// Error names the group and what failed.
+// Error implements the error interface.
 func (e *GroupError) Error() string {
 	return fmt.Sprintf("consumer: group %s: %s: %v", e.Group, e.What, e.Err)
 }
 
-// Unwrap is the cause.
+// Unwrap returns e.Err.
 func (e *GroupError) Unwrap() error { return e.Err }
 
 func join(partitions []TopicPartition) string {

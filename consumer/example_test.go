@@ -14,7 +14,7 @@ import (
 	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it a result from before a change of the node is taken from the cache
 )
 
-// written makes a topic with some records on the node that the examples read from.
+// written creates a topic with the given records on the shared node and returns the node's address.
 func written(topic string, values ...string) (broker string) {
 	broker, err := consumer.Shared()
 	if err != nil {
@@ -33,7 +33,7 @@ func written(topic string, values ...string) (broker string) {
 	return broker
 }
 
-// A member of a group that handles each record once it comes; its offsets are committed, with their epochs, as it goes.
+// This example consumes a topic as a group member, with automatic commits.
 func Example() {
 	broker := written("orders", "tea", "bread", "milk")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -65,7 +65,7 @@ func Example() {
 	// 2 milk
 }
 
-// Every move of a position is told, with its cause and what it costs.
+// OnReset reports each position change with its cause and the number of offsets skipped or repeated.
 func ExampleResetEvent() {
 	broker := written("readings", "17", "18", "19")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -100,7 +100,7 @@ func ExampleResetEvent() {
 	// 17
 }
 
-// Without a reset policy a position that is no longer good is an error, which says where the log is.
+// With ResetNone, an out-of-range position returns an error that includes the log's bounds.
 func ExampleOffsetOutOfRangeError() {
 	broker := written("events", "started")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -126,7 +126,7 @@ func ExampleOffsetOutOfRangeError() {
 	// the log holds 0 to 1
 }
 
-// A program that works in batches, and commits by itself when one is done.
+// This example processes the result of each Poll and then commits manually.
 func ExampleConsumer_Poll() {
 	broker := written("clicks", "a", "b", "c")
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -1,4 +1,4 @@
 package consumer
 
-// Shared is the address of a node that runs for the examples.
+// Shared returns the address of the node that the examples use.
 var Shared = shared

@@ -9,70 +9,71 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// partition is a partition that is read, and what was fetched of it.
+// partition holds the state and the fetch buffer of an assigned partition. It is guarded by Consumer.mu.
 type partition struct {
 	tp     TopicPartition
 	m      *machine
 	paused bool
-	held   bool // about to be given away: nothing is handed out
+	held   bool // being revoked, so Poll returns none of its records
 	// assignedID is the topic ID of a KIP-848 assignment, otherwise zero. A recreated topic is assigned separately,
 	// possibly to another member, so such a partition never follows its topic name to a new ID.
 	assignedID [16]byte
 	lastCommit uint64 // sequence number of the newest successful commit
 	reported   error  // the last failure of m that Poll returned
 
-	queue      []chunk // fetched and not returned by Poll, without a gap
-	bytes      int64   // in queue
-	version    uint64  // of the queue; it changes when the queue is thrown away
-	void       *atomic.Bool
-	generation uint64 // of the machine that void belongs to
+	queue      []chunk // contiguous chunks not yet returned by Poll
+	bytes      int64   // size of queue
+	version    uint64  // incremented when queue is discarded
+	invalid    *atomic.Bool
+	generation uint64 // the value of m.generation when invalid was created
 }
 
-// live is the flag that tells the loops over what Poll returned that the partition was moved or given away.
-func (p *partition) live() *atomic.Bool {
-	if p.void == nil || p.generation != p.m.generation {
-		if p.void != nil {
-			p.void.Store(true)
+// invalidFlag returns the flag that stops iterators over the partition's batches once the position is moved or the
+// partition is unassigned. If the position has moved, it sets the previous flag and creates a new one.
+func (p *partition) invalidFlag() *atomic.Bool {
+	if p.invalid == nil || p.generation != p.m.generation {
+		if p.invalid != nil {
+			p.invalid.Store(true)
 		}
-		p.void, p.generation = new(atomic.Bool), p.m.generation
+		p.invalid, p.generation = new(atomic.Bool), p.m.generation
 	}
-	return p.void
+	return p.invalid
 }
 
-// discard throws away what was fetched and not returned.
+// discard drops a partition's buffered records.
 func (c *Consumer) discard(p *partition) {
 	p.queue, p.bytes = nil, 0
 	p.version++
-	p.live()
+	p.invalidFlag()
 }
 
-// drop ends a partition.
+// drop releases a partition that is no longer assigned and stops the iterators over its batches.
 func (c *Consumer) drop(p *partition) {
 	c.released[p.tp] = p.m.lastPosition()
 	c.discard(p)
-	p.live().Store(true)
+	p.invalidFlag().Store(true)
 	p.m.generation++
-	p.m.forget()
+	p.m.cancelRequest()
 }
 
-// fetcher fetches from one node, one request at a time, in a session.
+// fetcher fetches from one broker, with one request in flight.
 type fetcher struct {
-	node     int32
-	wake     chan struct{}
-	session  session
-	answered time.Time // when the last fetch ended
+	node         int32
+	wake         chan struct{}
+	session      session
+	lastResponse time.Time // when the last fetch ended
 }
 
-// session is a fetch session (KIP-227): the broker knows the partitions, and only what changes is sent.
+// session is the client side of an incremental fetch session (KIP-227).
 type session struct {
 	id    int32
 	epoch int32
-	ids   bool // topics are named by id
-	parts map[TopicPartition]inSession
+	ids   bool // topics are identified by ID
+	parts map[TopicPartition]sessionPartition
 }
 
-// inSession is what the broker was told of a partition.
-type inSession struct {
+// sessionPartition holds the fetch parameters last sent for a partition.
+type sessionPartition struct {
 	id      [16]byte
 	offset  int64
 	current Epoch
@@ -81,12 +82,12 @@ type inSession struct {
 
 func (s *session) reset() { *s = session{} }
 
-// dispatch makes sure that each node that has partitions has a fetcher, and wakes those that have something to do.
+// dispatch starts or wakes the fetcher of each broker that has a fetchable partition.
 func (c *Consumer) dispatch(now time.Time) {
 	if c.closed {
 		return
 	}
-	for _, tp := range c.turn {
+	for _, tp := range c.order {
 		tag, ok := c.parts[tp].m.fetchable(now)
 		if !ok {
 			continue
@@ -101,7 +102,7 @@ func (c *Consumer) dispatch(now time.Time) {
 	}
 }
 
-// fetchFrom is a fetcher's loop. It ends with the consumer's context.
+// fetchFrom runs a fetcher until the consumer is closed.
 func (c *Consumer) fetchFrom(f *fetcher) {
 	for c.ctx.Err() == nil {
 		c.mu.Lock()
@@ -124,12 +125,13 @@ func (c *Consumer) fetchFrom(f *fetcher) {
 		if c.ctx.Err() != nil {
 			return
 		}
-		c.fetched(f, tags, resp, err)
-		f.answered = time.Now()
+		c.handleFetch(f, tags, resp, err)
+		f.lastResponse = time.Now()
 	}
 }
 
-// nextFetch is the request to send now. Without one, pause is how long one is held back, 0 if there is nothing to fetch.
+// nextFetch returns the next Fetch request. If req is nil, pause is the time until one is due, or 0 if there is nothing
+// to fetch.
 func (c *Consumer) nextFetch(f *fetcher, now time.Time) (req *kmsg.FetchRequest, tags map[TopicPartition]fetchTag, pause time.Duration) {
 	tags, behind := c.fetchable(f.node, now)
 	if len(tags) == 0 {
@@ -138,19 +140,20 @@ func (c *Consumer) nextFetch(f *fetcher, now time.Time) (req *kmsg.FetchRequest,
 	if !behind {
 		return c.fetchRequest(f, tags, c.o.FetchMaxWait), tags, 0
 	}
-	// A fetch for the other partitions alone may wait at the broker long after the full one has run dry. So it waits here,
-	// where a Poll that makes room ends the wait.
-	if pause = f.answered.Add(c.o.FetchMaxWait).Sub(now); pause > 0 {
+	// A fetch that omits the full partition could wait at the broker long after that partition's buffer has drained.
+	// Wait on the client instead, where Poll can interrupt the wait.
+	if pause = f.lastResponse.Add(c.o.FetchMaxWait).Sub(now); pause > 0 {
 		return nil, nil, pause
 	}
 	return c.fetchRequest(f, tags, 0), tags, 0
 }
 
-// fetchable is what is to be fetched from a node; behind says that a partition is left out because its buffer is full.
+// fetchable returns the partitions to fetch from a broker. behind reports whether one was omitted because of a full
+// buffer.
 func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition]fetchTag, behind bool) {
 	var buffered int64
 	tags = map[TopicPartition]fetchTag{}
-	for _, tp := range c.turn {
+	for _, tp := range c.order {
 		p := c.parts[tp]
 		if p.paused || p.held {
 			continue // Poll does not drain these buffers, so they must not count against the limit
@@ -171,7 +174,7 @@ func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition
 	return tags, behind
 }
 
-// fetchRequest asks for what differs from what the session knows.
+// fetchRequest builds a Fetch request with the partitions that changed, and updates the session.
 func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wait time.Duration) *kmsg.FetchRequest {
 	ids := true
 	for tp := range tags {
@@ -180,7 +183,7 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 	s := &f.session
 	for tp, in := range s.parts {
 		if p := c.parts[tp]; p != nil && p.m.id != in.id {
-			s.reset() // another topic by that name
+			s.reset() // the topic was recreated
 			break
 		}
 	}
@@ -189,7 +192,7 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 		s.ids = ids
 	}
 	if s.epoch == 0 {
-		s.parts = map[TopicPartition]inSession{}
+		s.parts = map[TopicPartition]sessionPartition{}
 	}
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
@@ -199,12 +202,12 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 	req.Rack = c.o.ClientRack
 	req.SessionID, req.SessionEpoch = s.id, s.epoch
 	topics := map[string]int{}
-	for _, tp := range c.turn {
+	for _, tp := range c.order {
 		tag, ok := tags[tp]
 		if !ok {
 			continue
 		}
-		in := inSession{id: c.parts[tp].m.id, offset: tag.offset, current: tag.current, last: tag.last}
+		in := sessionPartition{id: c.parts[tp].m.id, offset: tag.offset, current: tag.current, last: tag.last}
 		if known, ok := s.parts[tp]; ok && known == in {
 			continue
 		}
@@ -219,7 +222,7 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 		}
 		p := kmsg.NewFetchRequestTopicPartition()
 		p.Partition, p.FetchOffset, p.PartitionMaxBytes = tp.Partition, tag.offset, c.o.MaxPartitionFetchBytes
-		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = orMinus(tag.current), orMinus(tag.last), -1
+		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = toWire(tag.current), toWire(tag.last), -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	forgotten := map[string]int{}
@@ -241,18 +244,18 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 	return req
 }
 
-// named is a Fetch in the last version that names topics by name.
-type named struct{ *kmsg.FetchRequest }
+// fetchByName is a Fetch request restricted to the versions that identify topics by name.
+type fetchByName struct{ *kmsg.FetchRequest }
 
-// MaxVersion is that version.
-func (named) MaxVersion() int16 { return 12 }
+// MaxVersion returns the last Fetch version without topic IDs.
+func (fetchByName) MaxVersion() int16 { return 12 }
 
 func (c *Consumer) fetch(f *fetcher, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, c.o.RequestTimeout+c.o.FetchMaxWait)
 	defer cancel()
 	var sent kmsg.Request = req
 	if !f.session.ids {
-		sent = named{req}
+		sent = fetchByName{req}
 	}
 	resp, err := c.client.Broker(int(f.node)).Request(ctx, sent)
 	if err != nil {
@@ -261,18 +264,18 @@ func (c *Consumer) fetch(f *fetcher, req *kmsg.FetchRequest) (*kmsg.FetchRespons
 	return resp.(*kmsg.FetchResponse), nil
 }
 
-// piece is what an answer holds of one partition, read.
-type piece struct {
+// parsedPartition is the decoded part of a Fetch response for one partition.
+type parsedPartition struct {
 	tp     TopicPartition
 	resp   *kmsg.FetchResponseTopicPartition
 	chunks []chunk
-	result fetched
-	at     int64 // where the bytes are damaged
+	result fetchResult
+	at     int64 // offset of the corrupt batch, if err is set
 	err    error
 }
 
-// fetched takes the answer to a fetch.
-func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse, err error) {
+// handleFetch applies a Fetch response, or the request's failure, to the session and the partitions.
+func (c *Consumer) handleFetch(f *fetcher, tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse, err error) {
 	s := &f.session
 	code := codeNetworkException
 	if err == nil {
@@ -282,7 +285,7 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 		s.reset()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.settle()
+		c.advancePositions()
 		c.log.Debug("fetch failed", "node", f.node, "code", code, "error", err)
 		if code == codeFetchSessionNotFound || code == codeInvalidFetchSession || code == codeFetchSessionTopicID {
 			return // a full fetch follows
@@ -291,11 +294,11 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 		now := time.Now()
 		for tp, tag := range tags {
 			if p := c.parts[tp]; p != nil {
-				_, eff := p.m.take(tag, fetched{code: code, err: err, preferred: -1}, now)
-				c.follow(p, eff)
+				_, eff := p.m.onFetch(tag, fetchResult{code: code, err: err, preferred: -1}, now)
+				c.applyEffects(p, eff)
 			}
 		}
-		c.tick()
+		c.wakeAll()
 		return
 	}
 	if s.id = resp.SessionID; s.id != 0 {
@@ -303,24 +306,24 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 	} else {
 		s.epoch = 0
 	}
-	pieces := c.pieces(tags, resp)
+	pieces := c.parseFetch(tags, resp)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.settle()
+	c.advancePositions()
 	now := time.Now()
 	arrived := false
-	for _, piece := range pieces {
-		p := c.parts[piece.tp]
+	for _, parsedPartition := range pieces {
+		p := c.parts[parsedPartition.tp]
 		if p == nil {
 			continue
 		}
-		arrived = c.accept(p, tags[piece.tp], piece, now) || arrived
-		delete(tags, piece.tp)
+		arrived = c.accept(p, tags[parsedPartition.tp], parsedPartition, now) || arrived
+		delete(tags, parsedPartition.tp)
 	}
 	for tp, tag := range tags { // an incremental response omits partitions without records or errors
 		if p := c.parts[tp]; p != nil {
-			_, eff := p.m.take(tag, fetched{preferred: -1}, now)
-			c.follow(p, eff)
+			_, eff := p.m.onFetch(tag, fetchResult{preferred: -1}, now)
+			c.applyEffects(p, eff)
 		}
 	}
 	if arrived {
@@ -329,9 +332,9 @@ func (c *Consumer) fetched(f *fetcher, tags map[TopicPartition]fetchTag, resp *k
 	signal(c.wake)
 }
 
-// pieces reads an answer, without the lock.
-func (c *Consumer) pieces(tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse) []piece {
-	var pieces []piece
+// parseFetch splits a Fetch response into chunks and verifies their CRCs. It runs without c.mu.
+func (c *Consumer) parseFetch(tags map[TopicPartition]fetchTag, resp *kmsg.FetchResponse) []parsedPartition {
+	var pieces []parsedPartition
 	names := map[[16]byte]string{}
 	for tp, tag := range tags {
 		names[tag.id] = tp.Topic
@@ -348,8 +351,8 @@ func (c *Consumer) pieces(tags map[TopicPartition]fetchTag, resp *kmsg.FetchResp
 			if !ok {
 				continue
 			}
-			x := piece{tp: TopicPartition{topic, p.Partition}, resp: p}
-			x.result = fetched{code: p.ErrorCode, preferred: p.PreferredReadReplica}
+			x := parsedPartition{tp: TopicPartition{topic, p.Partition}, resp: p}
+			x.result = fetchResult{code: p.ErrorCode, preferred: p.PreferredReadReplica}
 			if resp.Version < 11 {
 				x.result.preferred = -1
 			}
@@ -372,10 +375,10 @@ func (c *Consumer) pieces(tags map[TopicPartition]fetchTag, resp *kmsg.FetchResp
 	return pieces
 }
 
-// accept hands a piece to its partition; it says whether there is something for Poll.
-func (c *Consumer) accept(p *partition, tag fetchTag, x piece, now time.Time) bool {
-	use, eff := p.m.take(tag, x.result, now)
-	c.follow(p, eff)
+// accept applies a partition's fetch result and reports whether it buffered records.
+func (c *Consumer) accept(p *partition, tag fetchTag, x parsedPartition, now time.Time) bool {
+	use, eff := p.m.onFetch(tag, x.result, now)
+	c.applyEffects(p, eff)
 	if use {
 		for _, ch := range x.chunks {
 			ch.generation, ch.version = p.m.generation, p.version
@@ -384,30 +387,30 @@ func (c *Consumer) accept(p *partition, tag fetchTag, x piece, now time.Time) bo
 		}
 	} else if x.err != nil && tag.generation == p.m.generation && tag.offset == p.m.ahead.Offset {
 		if p.m.stalled = tag.offset != p.m.pos.Offset; !p.m.stalled {
-			c.follow(p, p.m.damaged(x.at, x.err, now))
+			c.applyEffects(p, p.m.onCorruption(x.at, x.err, now))
 		}
 	}
 	if l := x.resp.CurrentLeader; x.resp.ErrorCode != codeNone && l.LeaderEpoch >= 0 {
 		if !c.cluster.replaced(p.tp.Topic, tag.id) &&
 			c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
-			c.teach(p)
+			c.applyMetadata(p)
 		}
 	}
 	return use
 }
 
-// damaged is told by a loop that the records of a batch cannot be read on.
-func (c *Consumer) damaged(b *Batch, err error) {
+// onCorruption is called when an iterator fails to decode a batch. It raises the error and refetches from the position.
+func (c *Consumer) onCorruption(b *Batch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.settle()
-	if c.parts[b.p.tp] != b.p || b.void.Load() {
+	c.advancePositions()
+	if c.parts[b.p.tp] != b.p || b.invalid.Load() {
 		return
 	}
 	c.discard(b.p)
 	b.p.m.rewind()
 	b.p.m.generation++
-	b.p.live()
-	c.follow(b.p, b.p.m.damaged(b.p.m.pos.Offset, err, time.Now()))
-	c.tick()
+	b.p.invalidFlag()
+	c.applyEffects(b.p, b.p.m.onCorruption(b.p.m.pos.Offset, err, time.Now()))
+	c.wakeAll()
 }

@@ -19,9 +19,9 @@ var balancers = map[Assignor]kgo.GroupBalancer{
 	StickyAssignor: kgo.StickyBalancer(), CooperativeStickyAssignor: kgo.CooperativeStickyBalancer(),
 }
 
-// subscription is what a group member wants to read.
+// subscription is a group member's topic list or pattern.
 type subscription struct {
-	topics  []string // sorted; with a pattern those that match it
+	topics  []string // sorted; for a pattern, the matching topics
 	pattern *regexp.Regexp
 }
 
@@ -48,14 +48,15 @@ func (s *subscription) update(c *cluster) {
 	slices.Sort(s.topics)
 }
 
-// membership is what a member shows the coordinator.
+// membership identifies the member in OffsetCommit and OffsetFetch requests.
 type membership struct {
 	id         string
-	generation int32 // or the member epoch
+	generation int32 // the member epoch under KIP-848
 	instance   *string
 }
 
-// group keeps a consumer in its group. c.mu guards started and watched; the other fields belong to run's goroutine.
+// group maintains the consumer's group membership. c.mu guards started and watched; the other fields belong to run's
+// goroutine.
 type group struct {
 	c       *Consumer
 	started bool
@@ -70,17 +71,17 @@ type group struct {
 	outage     outage
 	unreported []TopicPartition // lost after the last Poll; Close calls OnLost for them
 	last       map[string][]int32
-	gone       bool // no longer a member, whatever partitions it has
+	gone       bool // the member has left or was fenced
 	protocol   groupProtocol
 }
 
-// groupProtocol is one way to be a member.
+// groupProtocol is the classic or the KIP-848 membership protocol.
 type groupProtocol interface {
-	// live is a member until it has to begin anew: a while, or at once with an error. It returns when g.ctx ends.
-	live(g *group) error
-	// beat tells the coordinator that the member is there, while its program deals with a rebalance.
-	beat(g *group)
-	// leave tells it that the member is not, and why, where the protocol has room for that (KIP-800).
+	// runSession joins the group and maintains membership until the member must rejoin, a request fails or g.ctx ends.
+	runSession(g *group) error
+	// keepAlive sends a heartbeat while a rebalance step waits for Poll or runs a callback.
+	keepAlive(g *group)
+	// leave leaves the group, sending reason if the protocol supports it (KIP-800).
 	leave(ctx context.Context, g *group, reason string) error
 }
 
@@ -96,17 +97,17 @@ func newGroup(c *Consumer) *group {
 	return g
 }
 
-// errRejoin says that a membership ended as it should: it begins anew at once.
+// errRejoin makes the member rejoin without backoff.
 var errRejoin = errors.New("consumer: a rebalance has begun")
 
-// run is the life of a member. It ends with g.ctx, or when the group will not have it.
+// run maintains membership until g.ctx ends. It rejoins after failures, and passes non-retriable ones to Poll.
 func (g *group) run() {
 	defer close(g.done)
 	for wait := g.c.o.RetryBackoff; g.ctx.Err() == nil; {
 		if !g.awaitTopics() {
 			return
 		}
-		err := g.protocol.live(g)
+		err := g.protocol.runSession(g)
 		switch {
 		case g.ctx.Err() != nil:
 			return
@@ -130,7 +131,8 @@ func (g *group) run() {
 	}
 }
 
-// awaitTopics waits until the metadata has been had once: without it a pattern matches nothing.
+// awaitTopics waits for the first metadata refresh, before which a pattern matches nothing. It returns false if g.ctx
+// ends.
 func (g *group) awaitTopics() bool {
 	for {
 		g.c.mu.Lock()
@@ -157,14 +159,14 @@ func (g *group) retrying(cause error) {
 	}
 }
 
-// topics is the subscription now.
+// topics returns the subscribed topics.
 func (g *group) topics() []string {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
 	return slices.Clone(g.c.subscription.topics)
 }
 
-// owned is the partitions this consumer has, by topic.
+// owned returns the assigned partitions by topic.
 func (g *group) owned() map[string][]int32 {
 	byTopic := map[string][]int32{}
 	for _, tp := range g.c.Assignment() {
@@ -173,8 +175,8 @@ func (g *group) owned() map[string][]int32 {
 	return byTopic
 }
 
-// late says whether the program has not polled for too long.
-func (g *group) late() bool {
+// pollExpired reports whether max.poll.interval.ms has passed since the last Poll.
+func (g *group) pollExpired() bool {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
 	return !g.c.idleSince.IsZero() && time.Since(g.c.idleSince) >= g.c.o.MaxPollInterval
@@ -197,43 +199,43 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 			}
 			jobs = g.c.jobs
 		case <-beat.C:
-			if jobs != nil && g.late() {
+			if jobs != nil && g.pollExpired() {
 				g.abandon()
 				return false
 			}
 			if !g.gone {
-				g.protocol.beat(g)
+				g.protocol.keepAlive(g)
 			}
 		case <-g.ctx.Done():
-			return jobs == nil && <-j.done // a running callback is waited for
+			return jobs == nil && <-j.done // wait for a running callback
 		}
 	}
 }
 
-// abandon leaves the group because the program does not poll, and tells the program when it does.
+// abandon leaves the group after max.poll.interval.ms has expired, and calls OnLost in the next Poll.
 func (g *group) abandon() {
-	g.c.log.Warn("the program has not polled for max.poll.interval.ms: its partitions go to other members; poll more often, or set max.poll.interval.ms higher or max.poll.records lower",
-		"group", g.c.o.GroupID, "max_poll_interval", g.c.o.MaxPollInterval)
+	g.c.log.Warn("max.poll.interval.ms exceeded; leaving the group. Poll more often, raise max.poll.interval.ms or lower max.poll.records",
+		"group", g.c.o.GroupID, "maxPollInterval", g.c.o.MaxPollInterval)
 	lost := g.lose()
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
 	_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
 	cancel()
-	g.tellLost(lost)
+	g.notifyLost(lost)
 }
 
-// lose takes all partitions from this consumer at once; commits for them are refused from now on.
+// lose clears the assignment without committing and returns the lost partitions. Later commits for them fail.
 func (g *group) lose() []TopicPartition {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
 	lost := sortedKeys(g.c.parts)
-	g.c.own(nil, nil)
+	g.c.setAssignment(nil, nil)
 	g.c.member = nil
 	g.gone = true
 	return lost
 }
 
-// tellLost waits for a Poll and tells the program.
-func (g *group) tellLost(lost []TopicPartition) {
+// notifyLost waits for the next Poll and calls OnLost in it.
+func (g *group) notifyLost(lost []TopicPartition) {
 	j := job{func(ctx context.Context) bool {
 		if g.c.o.OnLost != nil && len(lost) > 0 {
 			g.c.o.OnLost(ctx, lost)
@@ -248,12 +250,12 @@ func (g *group) tellLost(lost []TopicPartition) {
 	}
 }
 
-// forsake is what follows when the coordinator does not know the member any more.
-func (g *group) forsake(cause error) {
-	g.c.log.Warn("the group goes on without this member: its partitions are lost", "group", g.c.o.GroupID, "member", g.id, "cause", cause)
+// onFenced drops the member ID and the assignment after the coordinator has removed the member.
+func (g *group) onFenced(cause error) {
+	g.c.log.Warn("member removed from the group; assigned partitions lost", "group", g.c.o.GroupID, "member", g.id, "cause", cause)
 	g.id = ""
 	if lost := g.lose(); len(lost) > 0 {
-		g.tellLost(lost)
+		g.notifyLost(lost)
 	}
 }
 
@@ -280,7 +282,7 @@ func (g *group) revoke(partitions []TopicPartition) bool {
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.own(without(sortedKeys(c.parts), partitions), nil)
+		c.setAssignment(without(sortedKeys(c.parts), partitions), nil)
 		return true
 	})
 }
@@ -312,14 +314,14 @@ func (g *group) holdAndCommit(partitions []TopicPartition) <-chan struct{} {
 	return done
 }
 
-// assign replaces the assignment inside Poll and calls OnAssigned. ids is as for Consumer.own.
+// assign replaces the assignment inside Poll and calls OnAssigned. ids is as for Consumer.setAssignment.
 func (g *group) assign(partitions []TopicPartition, ids map[string][16]byte) bool {
 	c := g.c
 	return g.inPoll(func(ctx context.Context) bool {
 		c.mu.Lock()
 		added := slices.DeleteFunc(slices.Clone(partitions), func(tp TopicPartition) bool { return c.parts[tp] != nil })
 		c.stats.Rebalances++
-		c.own(partitions, ids)
+		c.setAssignment(partitions, ids)
 		c.mu.Unlock()
 		if c.o.OnAssigned != nil {
 			c.o.OnAssigned(ctx, added)
@@ -354,7 +356,7 @@ func (g *group) leave(ctx context.Context) error {
 	}
 	if !g.gone {
 		if e := g.protocol.leave(ctx, g, "the consumer is closed"); e != nil && err == nil {
-			g.c.log.Debug("group: leaving", "group", g.c.o.GroupID, "error", e)
+			g.c.log.Debug("failed to leave the group", "group", g.c.o.GroupID, "error", e)
 		}
 	}
 	g.c.mu.Lock()
@@ -363,7 +365,7 @@ func (g *group) leave(ctx context.Context) error {
 	return err
 }
 
-// flatten lists partitions by topic, in order.
+// flatten converts partitions by topic to a sorted list.
 func flatten(byTopic map[string][]int32) (partitions []TopicPartition) {
 	for topic, numbers := range byTopic {
 		for _, n := range numbers {
@@ -374,7 +376,7 @@ func flatten(byTopic map[string][]int32) (partitions []TopicPartition) {
 	return partitions
 }
 
-// without is the partitions of a that are not in b.
+// without returns the partitions of a that are not in b.
 func without(a, b []TopicPartition) (rest []TopicPartition) {
 	for _, tp := range a {
 		if !slices.Contains(b, tp) {

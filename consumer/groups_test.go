@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// tally is which records were seen, and how often.
+// tally counts the deliveries of each record.
 type tally struct {
 	mu   sync.Mutex
 	seen map[string]int
@@ -30,7 +30,7 @@ func (y *tally) add(value []byte) {
 	y.seen[string(value)]++
 }
 
-// all says whether the numbers from 0 to n were all seen.
+// all reports whether all of the first n records were delivered.
 func (y *tally) all(n int) bool {
 	y.mu.Lock()
 	defer y.mu.Unlock()
@@ -55,8 +55,8 @@ type member struct {
 	stop context.CancelFunc
 	done chan struct{}
 
-	mu   sync.Mutex
-	told []string // of rebalances
+	mu        sync.Mutex
+	callbacks []string // rebalance callbacks
 }
 
 func join1(t *testing.T, o Options, y *tally) *member {
@@ -66,7 +66,7 @@ func join1(t *testing.T, o Options, y *tally) *member {
 		return func(_ context.Context, partitions []TopicPartition) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			m.told = append(m.told, fmt.Sprintf("%s %d", what, len(partitions)))
+			m.callbacks = append(m.callbacks, fmt.Sprintf("%s %d", what, len(partitions)))
 		}
 	}
 	if o.OnAssigned == nil {
@@ -86,7 +86,7 @@ func join1(t *testing.T, o Options, y *tally) *member {
 		defer close(m.done)
 		for r, err := range m.Records(ctx) {
 			if errors.As(err, new(*CommitError)) {
-				continue // announces repeats, which the tally counts
+				continue // may cause duplicates, which the tally counts
 			}
 			if err != nil {
 				t.Errorf("member: %v", err)
@@ -109,11 +109,12 @@ func (m *member) end() {
 func (m *member) rebalances() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return slices.Clone(m.told)
+	return slices.Clone(m.callbacks)
 }
 
-func TestGroupSharesOut(t *testing.T) {
-	// With every assignor: two members share the partitions, one leaves, and all records are read once; what was consumed is committed with epochs.
+func TestGroupDistributesPartitions(t *testing.T) {
+	// With every assignor, two members share the partitions, one leaves, and each record is read once and committed
+	// with its epoch.
 	t.Parallel()
 	addr := sharedNode(t)
 	for _, assignors := range [][]Assignor{{RangeAssignor}, {RoundRobinAssignor}, {StickyAssignor}, {CooperativeStickyAssignor}, nil} {
@@ -155,7 +156,7 @@ func TestGroupSharesOut(t *testing.T) {
 }
 
 func TestSubscriptionByPattern(t *testing.T) {
-	// A member that reads by a pattern reads the topics that match whole, those that are made later too, and no others.
+	// A pattern subscription reads exactly the topics whose whole name matches, including those created later.
 	t.Parallel()
 	addr := sharedNode(t)
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
@@ -177,7 +178,8 @@ func TestSubscriptionByPattern(t *testing.T) {
 }
 
 func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
-	// A commit in OnRevoked is of what was taken so far and is accepted; a commit in OnLost, and one for a partition that has gone, is refused before it is sent.
+	// A commit in OnRevoked stores the consumed positions. A commit in OnLost or for an unassigned partition fails
+	// without a request.
 	t.Parallel()
 	addr := sharedNode(t)
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
@@ -208,7 +210,7 @@ func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
 	eventually(t, "a commit", func() bool {
 		ctx, cancel := contextFor(20 * time.Millisecond)
 		defer cancel()
-		_, _ = a.Poll(ctx) // takes nothing
+		_, _ = a.Poll(ctx) // consumes no records
 		select {
 		case err := <-revoked:
 			if err != nil {
@@ -240,8 +242,9 @@ func TestCommitWhenPartitionsAreRevoked(t *testing.T) {
 	}
 }
 
-func TestTooSlowAProgramLosesItsPartitions(t *testing.T) {
-	// A program that does not poll for max.poll.interval.ms loses its partitions: its commits are refused before they are sent, the loops over what it has end, OnLost is called at the next Poll, and it is a member again after that.
+func TestPollTimeoutLosesPartitions(t *testing.T) {
+	// After max.poll.interval.ms without a Poll, commits fail locally and iterators stop. The next Poll calls OnLost,
+	// and the consumer rejoins.
 	t.Parallel()
 	addr := sharedNode(t)
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
@@ -285,7 +288,7 @@ func TestTooSlowAProgramLosesItsPartitions(t *testing.T) {
 }
 
 func TestStaticMember(t *testing.T) {
-	// A static member that is closed and comes back has its partitions again without a rebalance of the others.
+	// A restarted static member regains its partitions without a rebalance.
 	t.Parallel()
 	addr := sharedNode(t)
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
@@ -312,13 +315,13 @@ func TestStaticMember(t *testing.T) {
 }
 
 func TestQueries(t *testing.T) {
-	// Positions, committed offsets, the ends of logs, offsets by time and the lag are what the log and the group hold.
+	// The position, committed offset, log bounds, timestamp and lag queries match the broker's state.
 	t.Parallel()
 	addr := sharedNode(t)
 	client, admin := clientOf(t, kgo.SeedBrokers(addr))
 	topic := created(t, admin, 1, 1, nil)
 	tp := TopicPartition{topic, 0}
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	for i := range 10 {
 		if err := client.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x"), Timestamp: time.UnixMilli(int64(1000 + i))}).FirstErr(); err != nil {
@@ -366,7 +369,7 @@ func TestQueries(t *testing.T) {
 	if got, err := c.OffsetsForTimes(ctx, map[TopicPartition]time.Time{tp: time.UnixMilli(5000)}); err != nil || len(got) != 0 {
 		t.Errorf("by a later time %v, %v", got, err)
 	}
-	// What was not taken comes again, and nothing twice.
+	// Unconsumed records are returned again, without duplicates.
 	for r, err := range c.Records(ctx) {
 		if err != nil {
 			t.Fatal(err)
@@ -400,13 +403,13 @@ func TestQueries(t *testing.T) {
 }
 
 func TestReadCommitted(t *testing.T) {
-	// With read_committed no record of an aborted transaction is seen, and the position goes past them and their markers.
+	// With read_committed, the position advances past aborted records and markers without delivering them.
 	t.Parallel()
 	addr := sharedNode(t)
 	_, admin := clientOf(t, kgo.SeedBrokers(addr))
 	topic := created(t, admin, 1, 1, nil)
 	tp := TopicPartition{topic, 0}
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	producer, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(freshName("tx")), kgo.RetryTimeout(5*time.Second))
 	if err != nil {

@@ -2,65 +2,65 @@ package consumer
 
 import "sort"
 
-// reign is an epoch and the first offset of it that was consumed.
-type reign struct {
+// epochEntry is a leader epoch and the first offset consumed in it.
+type epochEntry struct {
 	epoch int32
 	start int64
 }
 
-// history is the epochs of the batches consumed since an assignment, up to the position and without a gap: epochs and
-// starts rise strictly. It answers as a follower's epoch cache does, with the position as the end of the log.
-type history struct{ reigns []reign }
+// history records the leader epochs of the contiguous batches consumed up to the position. Epochs and start offsets
+// increase strictly. It works like a follower's leader epoch cache, with the position as the log end offset.
+type history struct{ entries []epochEntry }
 
-// maxReigns bounds a history; the oldest epochs are forgotten first, and it then reaches back less far.
-const maxReigns = 256
+// maxEpochEntries bounds a history. The oldest entries are evicted first.
+const maxEpochEntries = 256
 
-func (h *history) clear() { h.reigns = h.reigns[:0] }
+func (h *history) clear() { h.entries = h.entries[:0] }
 
-// assign notes that records of an epoch were consumed from start on.
+// assign records that a batch of the given epoch was consumed from offset start.
 func (h *history) assign(epoch int32, start int64) {
-	n := len(h.reigns)
-	if n > 0 && h.reigns[n-1].epoch == epoch && start >= h.reigns[n-1].start {
+	n := len(h.entries)
+	if n > 0 && h.entries[n-1].epoch == epoch && start >= h.entries[n-1].start {
 		return
 	}
-	for n > 0 && (h.reigns[n-1].epoch >= epoch || h.reigns[n-1].start >= start) {
+	for n > 0 && (h.entries[n-1].epoch >= epoch || h.entries[n-1].start >= start) {
 		n--
 	}
-	if h.reigns = append(h.reigns[:n], reign{epoch, start}); len(h.reigns) > maxReigns {
-		h.reigns = h.reigns[:copy(h.reigns, h.reigns[1:])]
+	if h.entries = append(h.entries[:n], epochEntry{epoch, start}); len(h.entries) > maxEpochEntries {
+		h.entries = h.entries[:copy(h.entries, h.entries[1:])]
 	}
 }
 
-// cut forgets what is at or above an offset.
-func (h *history) cut(offset int64) {
-	for n := len(h.reigns); n > 0 && h.reigns[n-1].start >= offset; n-- {
-		h.reigns = h.reigns[:n-1]
+// truncate removes the entries that start at or above offset.
+func (h *history) truncate(offset int64) {
+	for n := len(h.entries); n > 0 && h.entries[n-1].start >= offset; n-- {
+		h.entries = h.entries[:n-1]
 	}
 }
 
-// first is where the history begins.
-func (h *history) first() (reign, bool) {
-	if len(h.reigns) == 0 {
-		return reign{}, false
+// first returns the oldest entry, if any.
+func (h *history) first() (epochEntry, bool) {
+	if len(h.entries) == 0 {
+		return epochEntry{}, false
 	}
-	return h.reigns[0], true
+	return h.entries[0], true
 }
 
-// endOffsetFor is the largest known epoch that is not above the one asked, and where it ends; end is that of the whole.
-// It must not be asked for an epoch below the first.
+// endOffsetFor returns the largest known epoch at or below epoch, and its end offset. end is the end offset of the
+// latest epoch. epoch must not precede the first entry.
 func (h *history) endOffsetFor(epoch int32, end int64) (int32, int64) {
-	i := sort.Search(len(h.reigns), func(i int) bool { return h.reigns[i].epoch > epoch })
-	if i == len(h.reigns) {
-		return h.reigns[i-1].epoch, end
+	i := sort.Search(len(h.entries), func(i int) bool { return h.entries[i].epoch > epoch })
+	if i == len(h.entries) {
+		return h.entries[i-1].epoch, end
 	}
-	return h.reigns[i-1].epoch, h.reigns[i].start
+	return h.entries[i-1].epoch, h.entries[i].start
 }
 
-// epochBefore is the epoch of the last record before an offset, if that record was consumed.
+// epochBefore returns the epoch of the last record before offset, if that record was consumed.
 func (h *history) epochBefore(offset int64) Epoch {
-	i := sort.Search(len(h.reigns), func(i int) bool { return h.reigns[i].start >= offset })
+	i := sort.Search(len(h.entries), func(i int) bool { return h.entries[i].start >= offset })
 	if i == 0 {
 		return Epoch{}
 	}
-	return Known(h.reigns[i-1].epoch)
+	return Known(h.entries[i-1].epoch)
 }

@@ -2,52 +2,52 @@ package consumer
 
 import "time"
 
-// lookupStep is what a lookup asks next.
+// lookupStep is the next request of a lookup.
 type lookupStep int8
 
 const (
 	stepStart lookupStep = iota
 	stepEnd
-	stepCheck // the position's epoch, when it is above the end
+	stepCheck // validate the position's epoch
 	stepTime
 )
 
-// lookup is the search for a position, or for the reason why one is out of range: first the ends of the log, both at
-// one leader, then what they do not tell.
+// lookup resolves an offset reset, or the cause of an OFFSET_OUT_OF_RANGE error. It requests the log start and end
+// offsets from the same leader, then an epoch's end offset or an offset by timestamp if needed.
 type lookup struct {
-	cause  Cause // "": an offset is out of range, and why has to be found out
+	cause  Cause // empty while an out-of-range error is being diagnosed
 	policy ResetPolicy
 	step   lookupStep
 
 	start, end           Offset
 	startEpoch, endEpoch Epoch
-	unchecked            bool      // the broker cannot check epochs
-	waited               bool      // for a record that is young enough
+	unchecked            bool      // the broker lacks OffsetForLeaderEpoch
+	waited               bool      // CauseNoRecordYet was reported
 	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
 }
 
-// next is the question of this step; asked is the epoch of a check.
-func (l *lookup) next(now time.Time, asked int32) (kind askKind, timestamp int64, epoch int32) {
+// next returns the request for the current step. requestedEpoch is used by stepCheck.
+func (l *lookup) next(now time.Time, requestedEpoch int32) (kind requestKind, timestamp int64, epoch int32) {
 	switch l.step {
 	case stepStart:
-		return askStart, -2, 0
+		return kindLogStart, -2, 0
 	case stepEnd:
-		return askEnd, -1, 0
+		return kindLogEnd, -1, 0
 	case stepTime:
 		if l.since.IsZero() {
 			l.since = now.Add(-l.policy.back)
 		}
-		return askTime, max(0, l.since.UnixMilli()), 0
+		return kindTimestamp, max(0, l.since.UnixMilli()), 0
 	}
-	return askEpochEnd, 0, asked
+	return kindEpochEnd, 0, requestedEpoch
 }
 
-// restart asks all again: answers of different leaders do not fit together.
+// restart discards the results so far, because offsets from different leaders must not be combined.
 func (l *lookup) restart() {
 	l.step, l.start, l.end, l.unchecked = stepStart, Offset{}, Offset{}, false
 }
 
-func (l *lookup) take(a answer) {
+func (l *lookup) take(a offsetResponse) {
 	switch l.step {
 	case stepStart:
 		l.start, l.startEpoch = fromWire(a.offset), fromWire(a.epoch)
@@ -57,7 +57,7 @@ func (l *lookup) take(a answer) {
 	}
 }
 
-// begin starts a lookup. A position that is only looked into keeps standing until the cause is known.
+// begin starts a lookup. With an empty cause, the position remains committable until the cause is known.
 func (m *machine) begin(cause Cause, policy ResetPolicy) {
 	m.lookup = &lookup{cause: cause, policy: policy}
 	m.state = awaitValidation
@@ -67,10 +67,10 @@ func (m *machine) begin(cause Cause, policy ResetPolicy) {
 	}
 	m.rewind()
 	m.err = nil
-	m.forget()
+	m.cancelRequest()
 }
 
-// decide goes on after an answer, or after the lack of one.
+// decide advances the lookup after a response.
 func (m *machine) decide(now time.Time, eff *effects) {
 	l := m.lookup
 	start, startKnown := l.start.Get()
@@ -82,43 +82,43 @@ func (m *machine) decide(now time.Time, eff *effects) {
 		l.restart()
 		m.backoff(now)
 	case l.step == stepTime:
-		// The answer is for timed.
+		// Handled by onTimestampOffset.
 	case l.cause != "":
-		m.byPolicy(l.cause, now, eff)
+		m.applyPolicy(l.cause, now, eff)
 	case m.pos.Offset < start:
-		m.byPolicy(CauseBelowLogStart, now, eff)
+		m.applyPolicy(CauseBelowLogStart, now, eff)
 	case m.pos.Epoch.known && !l.unchecked:
-		// Also within the log: it may have been truncated and have grown again since the fetch.
+		// Validate even a position within the log, which may have been truncated and have grown again since the fetch.
 		l.step = stepCheck
-		m.asked, m.limit = orMinus(m.pos.Epoch), m.pos.Offset
+		m.requestedEpoch, m.limit = toWire(m.pos.Epoch), m.pos.Offset
 	case m.pos.Offset > end:
-		m.byPolicy(CauseAboveLogEnd, now, eff)
+		m.applyPolicy(CauseAboveLogEnd, now, eff)
 	default:
 		m.transient(now, eff)
 	}
 }
 
-// transient keeps a position that the leader refuses although it lies within the log, or is borne out by its epochs:
-// the high watermark, or a replica, lags behind. After a while it is an error.
+// transient keeps a position that the leader rejected although it is valid, as happens while the high watermark lags.
+// It raises an error if the rejections last for transientLimit.
 func (m *machine) transient(now time.Time, eff *effects) {
 	l := m.lookup
 	m.lookup = nil
 	m.state = fetching
 	m.backoff(now)
-	if m.refused.IsZero() {
-		m.refused = now
-	} else if now.Sub(m.refused) >= m.t.transientLimit {
-		m.refused = time.Time{}
+	if m.rejectedSince.IsZero() {
+		m.rejectedSince = now
+	} else if now.Sub(m.rejectedSince) >= m.t.transientLimit {
+		m.rejectedSince = time.Time{}
 		eff.raise = &OffsetOutOfRangeError{TopicPartition: m.tp, Position: m.pos, LogStart: l.start, LogEnd: l.end}
 	}
 }
 
-// byPolicy goes where the policy says, with the ends of the log known.
-func (m *machine) byPolicy(cause Cause, now time.Time, eff *effects) {
+// applyPolicy resets the position according to the lookup's policy. The log start and end offsets must be known.
+func (m *machine) applyPolicy(cause Cause, now time.Time, eff *effects) {
 	l := m.lookup
 	l.cause = cause
 	eff.discard = true
-	start, end := orMinus(l.start), orMinus(l.end)
+	start, end := toWire(l.start), toWire(l.end)
 	first, last := Position{start, l.startEpoch}, Position{end, l.endEpoch}
 	switch l.policy.kind {
 	case resetEarliest:
@@ -126,7 +126,8 @@ func (m *machine) byPolicy(cause Cause, now time.Time, eff *effects) {
 	case resetLatest:
 		m.reset(last, now, eff)
 	case resetNearest:
-		// What was cut at an unknown place, and a topic made anew, are read from the start: nothing is skipped.
+		// After a truncation at an unknown offset or a topic recreation, read from the start so that no record is
+		// skipped.
 		if cause == CauseAboveLogEnd {
 			m.reset(last, now, eff)
 		} else {
@@ -148,9 +149,9 @@ func (m *machine) byPolicy(cause Cause, now time.Time, eff *effects) {
 	}
 }
 
-// timed takes the answer to a lookup by time. Without a record it waits: the end would pass over what is written
-// between two questions.
-func (m *machine) timed(a answer, now time.Time, eff *effects) {
+// onTimestampOffset applies the result of a lookup by timestamp. If no record matches, it retries later: moving to the
+// log end could skip records appended between the two requests.
+func (m *machine) onTimestampOffset(a offsetResponse, now time.Time, eff *effects) {
 	l := m.lookup
 	if a.offset >= 0 {
 		m.reset(Position{a.offset, fromWire(a.epoch)}, now, eff)
@@ -163,13 +164,13 @@ func (m *machine) timed(a answer, now time.Time, eff *effects) {
 	}
 }
 
-// reset moves the position to one that was looked up.
+// reset moves the position to the result of a lookup and emits the event.
 func (m *machine) reset(to Position, now time.Time, eff *effects) {
 	ev := m.event(m.lookup.cause, now)
 	ev.To = Known(to)
 	m.span(&ev)
 	m.history.clear()
-	m.place(to, false)
+	m.setPosition(to, false)
 	eff.discard = true
 	eff.events = append(eff.events, ev)
 }

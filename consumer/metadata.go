@@ -17,7 +17,7 @@ func sortedKeys[V any](m map[TopicPartition]V) []TopicPartition {
 
 func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
 
-// topicInfo is what is known of a topic.
+// topicInfo is the cached metadata of a topic.
 type topicInfo struct {
 	id         [16]byte
 	internal   bool
@@ -131,7 +131,7 @@ func (c *cluster) merge(t *kmsg.MetadataResponseTopic) {
 		delete(c.retired, t.TopicID)
 	}
 	for _, p := range t.Partitions {
-		known.lead(p.Partition, leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)})
+		known.setLeader(p.Partition, leaderAndEpoch{p.Leader, fromWire(p.LeaderEpoch)})
 	}
 }
 
@@ -157,8 +157,8 @@ func (c *cluster) partitionCounts(topics []string) map[string]int32 {
 	return counts
 }
 
-// lead takes a partition's leader unless it is an older one; it says whether it did.
-func (t *topicInfo) lead(partition int32, l leaderAndEpoch) bool {
+// setLeader records a partition's leader unless its epoch is stale, and reports whether it did.
+func (t *topicInfo) setLeader(partition int32, l leaderAndEpoch) bool {
 	if l.node < 0 {
 		l.node = -1
 	}
@@ -169,7 +169,8 @@ func (t *topicInfo) lead(partition int32, l leaderAndEpoch) bool {
 	return true
 }
 
-// hint takes a leader that a broker named in passing (KIP-951); only one that is newer, and at a node that is known.
+// hint applies the current leader from a Fetch response (KIP-951) if its epoch is newer and the broker is known. It
+// reports whether it did.
 func (c *cluster) hint(tp TopicPartition, l leaderAndEpoch) bool {
 	t := c.topics[tp.Topic]
 	epoch, ok := l.epoch.Get()
@@ -177,23 +178,23 @@ func (c *cluster) hint(tp TopicPartition, l leaderAndEpoch) bool {
 		return false
 	}
 	old, known := t.partitions[tp.Partition].epoch.Get()
-	return (!known || epoch > old) && t.lead(tp.Partition, l)
+	return (!known || epoch > old) && t.setLeader(tp.Partition, l)
 }
 
-// refresher asks for metadata when it is wanted: soon after it is, not more often than retry.backoff.ms, and at least
-// every metadata.max.age.ms.
+// refresher schedules metadata refreshes: on demand but at most every retry.backoff.ms, and at least every
+// metadata.max.age.ms.
 type refresher struct {
 	wanted     bool
-	flying     bool
+	inFlight   bool
 	last       time.Time
-	rounds     int   // completed
+	rounds     int   // completed refreshes
 	incomplete int   // consecutive responses that lacked a needed topic or partition
-	err        error // of the last request
+	err        error // error of the last request
 }
 
-// due says when to ask next.
+// due returns the time of the next refresh, or zero while one is in flight.
 func (r *refresher) due(o *Options) time.Time {
-	if r.flying {
+	if r.inFlight {
 		return time.Time{}
 	}
 	if r.wanted {
@@ -230,13 +231,13 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 		c.refreshing.wanted = true
 	}
 	for _, tp := range sortedKeys(c.parts) {
-		c.teach(c.parts[tp])
+		c.applyMetadata(c.parts[tp])
 	}
 	c.subscription.update(&c.cluster)
 	if c.group != nil {
 		signal(c.group.wake)
 	}
-	c.tick()
+	c.wakeAll()
 	return resp, nil
 }
 
@@ -245,9 +246,9 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 	resp, err := c.loadMetadata(ctx, topics, all)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	defer c.tick()
+	defer c.wakeAll()
 	r := &c.refreshing
-	r.flying, r.last, r.err = false, time.Now(), err
+	r.inFlight, r.last, r.err = false, time.Now(), err
 	r.rounds++
 	if c.group != nil {
 		signal(c.group.wake)
@@ -257,7 +258,7 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 		c.log.Debug("metadata request failed", "error", err)
 		return
 	}
-	needed := map[string]bool{} // by this member, as opposed to topics that a group leader watches for others
+	needed := map[string]bool{} // excludes topics that a group leader watches for other members
 	for _, name := range c.subscription.topics {
 		needed[name] = true
 	}
@@ -276,8 +277,8 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 	}
 }
 
-// teach applies the cached metadata to a partition.
-func (c *Consumer) teach(p *partition) {
+// applyMetadata applies the cached metadata to a partition.
+func (c *Consumer) applyMetadata(p *partition) {
 	t := c.cluster.topics[p.tp.Topic]
 	if t == nil || differentTopics(p.assignedID, t.id) {
 		return
@@ -286,8 +287,8 @@ func (c *Consumer) teach(p *partition) {
 	if !ok {
 		return
 	}
-	c.settle()
-	c.follow(p, p.m.learn(leader, t.id))
+	c.advancePositions()
+	c.applyEffects(p, p.m.onMetadata(leader, t.id))
 	if leader.node < 0 || p.m.outdated() {
 		c.refreshing.wanted = true
 	}

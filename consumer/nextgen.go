@@ -13,35 +13,35 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// nextGen is the group protocol of KIP-848, in which the coordinator shares out the partitions: ConsumerGroupHeartbeat.
+// nextGen implements the KIP-848 group protocol (ConsumerGroupHeartbeat), in which the coordinator computes the
+// assignment.
 type nextGen struct {
-	epoch       int32 // of the member; 0: it has to join
-	coordinator int32 // node, -1 unknown
+	epoch       int32 // member epoch; 0 until joined
+	coordinator int32 // broker ID, or -1 if unknown
 	interval    time.Duration
-	topics      []string             // as they were last told
+	topics      []string             // subscription last sent to the coordinator
 	owned       map[[16]byte][]int32 // as of the last completed reconciliation step
-	told        bool                 // owned is what the coordinator was told last
+	ownedSent   bool                 // the coordinator has received owned
 	target      map[[16]byte][]int32
 	reconciling bool // target is not reached yet
 }
 
-// live joins, and sends heartbeats until the membership ends. Partitions move one by one: those that go are given back
-// first, then the rest is taken over, and both are told.
-func (p *nextGen) live(g *group) error {
+// runSession joins the group, then sends heartbeats and reconciles the assignment until the membership ends.
+func (p *nextGen) runSession(g *group) error {
 	if g.id == "" {
 		var id [16]byte
 		_, _ = rand.Read(id[:])
 		g.id = base64.RawURLEncoding.EncodeToString(id[:])
 	}
-	p.epoch, p.coordinator, p.interval, p.topics, p.owned, p.told, p.target, p.reconciling = 0, -1, g.c.o.HeartbeatInterval, nil, nil, false, nil, false
+	p.epoch, p.coordinator, p.interval, p.topics, p.owned, p.ownedSent, p.target, p.reconciling = 0, -1, g.c.o.HeartbeatInterval, nil, nil, false, nil, false
 	for {
 		if err := p.heartbeat(g); err != nil {
-			return p.broken(g, err)
+			return p.endSession(g, err)
 		}
 		if p.reconciling {
 			again := p.reconcile(g)
 			if g.gone {
-				return p.broken(g, errFenced)
+				return p.endSession(g, errFenced)
 			}
 			if again {
 				continue
@@ -60,21 +60,22 @@ func (p *nextGen) live(g *group) error {
 			}
 		}
 		timer.Stop()
-		if g.late() {
+		if g.pollExpired() {
 			g.abandon()
 			return nil
 		}
 	}
 }
 
-// errFenced says that the coordinator has given the member up.
-var errFenced = errors.New("consumer: the coordinator does not know the member in this epoch")
+// errFenced stands for UNKNOWN_MEMBER_ID or FENCED_MEMBER_EPOCH in a heartbeat response.
+var errFenced = errors.New("consumer: member fenced by the group coordinator")
 
-// broken ends the membership after a failed heartbeat. The member rejoins at epoch 0, where it must own no partitions.
-func (p *nextGen) broken(g *group, err error) error {
+// endSession ends the membership after a failed heartbeat. The member rejoins at epoch 0, where it must own no
+// partitions.
+func (p *nextGen) endSession(g *group, err error) error {
 	if p.epoch > 0 && g.ctx.Err() == nil {
 		id := g.id
-		g.forsake(err)
+		g.onFenced(err)
 		g.id = id // the member ID lasts for the life of the process (KIP-1082)
 	}
 	if errors.Is(err, errFenced) {
@@ -83,10 +84,10 @@ func (p *nextGen) broken(g *group, err error) error {
 	return err
 }
 
-// heartbeat tells the coordinator what has changed, and takes its answer.
+// heartbeat sends a heartbeat, retrying retriable failures with backoff.
 func (p *nextGen) heartbeat(g *group) error {
 	for wait := g.c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax) {
-		retry, err := p.once(g)
+		retry, err := p.heartbeatOnce(g)
 		if !retry {
 			return err
 		}
@@ -99,12 +100,13 @@ func (p *nextGen) heartbeat(g *group) error {
 
 // retrying makes the next heartbeat find the coordinator and send all fields, since the last one may have been lost.
 func (p *nextGen) retrying(g *group, cause error) {
-	p.coordinator, p.topics, p.told = -1, nil, false
+	p.coordinator, p.topics, p.ownedSent = -1, nil, false
 	g.retrying(cause)
 }
 
-// once sends one heartbeat; retry says that it may not have been heard.
-func (p *nextGen) once(g *group) (retry bool, err error) {
+// heartbeatOnce sends one heartbeat with the fields that changed and applies the response. retry reports whether err is
+// retriable.
+func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
 	defer cancel()
 	if p.coordinator < 0 {
@@ -126,7 +128,7 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 			req.ServerAssignor = kmsg.StringPtr(g.c.o.RemoteAssignor)
 		}
 	}
-	if p.epoch == 0 || !p.told {
+	if p.epoch == 0 || !p.ownedSent {
 		req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 		for id, owned := range p.owned {
 			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: id, Partitions: owned})
@@ -146,7 +148,7 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 	default:
 		return false, &GroupError{g.c.o.GroupID, "heartbeat", codeError(code)}
 	}
-	p.topics, p.told = append([]string{}, topics...), true
+	p.topics, p.ownedSent = append([]string{}, topics...), true
 	p.epoch = resp.MemberEpoch
 	if resp.MemberID != nil && *resp.MemberID != "" {
 		g.id = *resp.MemberID
@@ -171,7 +173,7 @@ func (p *nextGen) once(g *group) (retry bool, err error) {
 func (p *nextGen) acknowledge(c *Consumer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.owned, p.told = map[[16]byte][]int32{}, false
+	p.owned, p.ownedSent = map[[16]byte][]int32{}, false
 	for _, tp := range sortedKeys(c.parts) {
 		id := c.parts[tp].assignedID
 		p.owned[id] = append(p.owned[id], tp.Partition)
@@ -193,7 +195,7 @@ func (p *nextGen) diff(c *Consumer) (revoked, added []TopicPartition, ids map[st
 		name, ok := c.cluster.names[id]
 		if !ok {
 			c.refreshing.wanted = true
-			c.tick()
+			c.wakeAll()
 			continue
 		}
 		ids[name] = id
@@ -225,19 +227,19 @@ func (p *nextGen) reconcile(g *group) bool {
 	return ok
 }
 
-// beat is a heartbeat while the program deals with a rebalance; what it brings is dealt with afterwards.
-func (p *nextGen) beat(g *group) {
+// keepAlive sends a heartbeat during a rebalance step. A new target assignment is reconciled after the step.
+func (p *nextGen) keepAlive(g *group) {
 	if p.epoch <= 0 {
 		return
 	}
-	if retry, err := p.once(g); retry {
+	if retry, err := p.heartbeatOnce(g); retry {
 		p.retrying(g, err)
 	} else if errors.Is(err, errFenced) {
 		g.gone = true
 	}
 }
 
-// leave says good-bye; a static member says that it will be back.
+// leave sends a heartbeat with member epoch -1, or -2 for a static member, which keeps its assignment.
 func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 	if p.epoch <= 0 {
 		return nil
@@ -252,7 +254,7 @@ func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 	return err
 }
 
-// findCoordinator asks who coordinates the group.
+// findCoordinator returns the broker ID of the group coordinator.
 func (g *group) findCoordinator(ctx context.Context) (int32, error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey, req.CoordinatorKeys = g.c.o.GroupID, []string{g.c.o.GroupID}

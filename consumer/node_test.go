@@ -47,7 +47,7 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// node is one `stele serve` process, and those that follow it on the same data.
+// node is a restartable `stele serve` process.
 type node struct {
 	harness.Node
 	dir  string
@@ -55,7 +55,7 @@ type node struct {
 	addr string
 }
 
-// shared is the address of the node that most tests and the examples use.
+// shared returns the address of the node that most tests and the examples use.
 func shared() (string, error) {
 	common.once.Do(func() {
 		n := &node{dir: filepath.Join(sharedDir, "data"), set: []string{"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1"}}
@@ -83,14 +83,14 @@ func (n *node) launch() error {
 	if err := n.Start(n.dir, append(defaults, n.set...)...); err != nil {
 		return err
 	}
-	addr, err := n.WaitReady(3 * patience)
+	addr, err := n.WaitReady(3 * testTimeout)
 	if n.addr == "" {
 		n.addr = addr
 	}
 	return err
 }
 
-// cluster3 is three nodes, each broker and controller.
+// cluster3 starts three combined broker and controller nodes.
 func cluster3(t *testing.T, settings ...string) []*node {
 	t.Helper()
 	var nodes []*node
@@ -127,7 +127,7 @@ func cluster3(t *testing.T, settings ...string) []*node {
 	return nodes
 }
 
-// clientOf is a client to prepare and judge with.
+// clientOf returns franz-go clients for setup and verification.
 func clientOf(t testing.TB, opts ...kgo.Opt) (*kgo.Client, *kadm.Client) {
 	t.Helper()
 	client, err := kgo.NewClient(append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(10*time.Millisecond))...)
@@ -150,11 +150,11 @@ func freshName(prefix string) string {
 	return fmt.Sprintf("%s-%d", prefix, topicNumber.n)
 }
 
-// created makes a topic of a name that no other test has.
+// created creates a topic with a unique name.
 func created(t testing.TB, admin *kadm.Client, partitions int32, replicas int16, configs map[string]*string) string {
 	t.Helper()
 	name := freshName("topic")
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	if _, err := admin.CreateTopic(ctx, partitions, replicas, configs, name); err != nil {
 		t.Fatal(err)
@@ -170,10 +170,10 @@ func created(t testing.TB, admin *kadm.Client, partitions int32, replicas int16,
 	return name
 }
 
-// produced writes records whose values are numbers from first on, round the partitions.
+// produced writes n records, numbered from first, round-robin across the partitions.
 func produced(t testing.TB, client *kgo.Client, topic string, partitions, first, n int) {
 	t.Helper()
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	var records []*kgo.Record
 	for i := first; i < first+n; i++ {
@@ -184,7 +184,7 @@ func produced(t testing.TB, client *kgo.Client, topic string, partitions, first,
 	}
 }
 
-// opened makes a consumer and closes it with the test.
+// opened returns a consumer that is closed when the test ends.
 func opened(t testing.TB, o Options) *Consumer {
 	t.Helper()
 	if o.RetryBackoff == 0 {
@@ -203,7 +203,7 @@ func opened(t testing.TB, o Options) *Consumer {
 
 func closed(t testing.TB, c *Consumer) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if err := c.Close(ctx); err != nil {
 		t.Errorf("close: %v", err)

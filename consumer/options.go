@@ -16,136 +16,146 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 )
 
-// Isolation says which records are seen: isolation.level.
+// Isolation controls the visibility of transactional records (isolation.level, KIP-98).
 type Isolation int8
 
 const (
-	// ReadUncommitted sees all records below the high watermark.
+	// ReadUncommitted returns all records below the high watermark.
 	ReadUncommitted Isolation = iota
-	// ReadCommitted sees no records of transactions that are open or were aborted.
+	// ReadCommitted returns the records below the last stable offset, except those of aborted transactions.
 	ReadCommitted
 )
 
-// Assignor shares out partitions in a group of the classic protocol.
+// Assignor names a partition assignment strategy of the classic group protocol.
 type Assignor string
 
-// The assignors of partition.assignment.strategy. A group uses the first one that all members name.
+// The supported values of partition.assignment.strategy. The coordinator selects one that all members support.
 const (
 	RangeAssignor             Assignor = "range"
 	RoundRobinAssignor        Assignor = "roundrobin"
 	StickyAssignor            Assignor = "sticky"
-	CooperativeStickyAssignor Assignor = "cooperative-sticky" // partitions that stay are read on during a rebalance
+	CooperativeStickyAssignor Assignor = "cooperative-sticky" // revokes only the partitions that move (KIP-429)
 )
 
-// Protocol is how a group shares out partitions: group.protocol.
+// Protocol selects the group membership protocol (group.protocol).
 type Protocol string
 
 const (
-	// Classic is the protocol in which a member shares out the partitions.
+	// Classic is the JoinGroup and SyncGroup protocol, in which the group leader assigns partitions.
 	Classic Protocol = "classic"
-	// ConsumerProtocol is that of KIP-848, in which the coordinator does; brokers have it from Kafka 4.0 on.
+	// ConsumerProtocol is the KIP-848 protocol, in which the coordinator assigns partitions. It requires Stele or Kafka
+	// 4.0 or later.
 	ConsumerProtocol Protocol = "consumer"
 )
 
-// Options are what a Consumer is made with. BootstrapServers is needed, and what is read: Topics or TopicPattern with a
-// GroupID, or Subscribe or Assign later. Other zero values mean the default, which is Kafka's unless stated.
+// Options configures a [Consumer]. Only BootstrapServers is required. To select partitions, set Topics or TopicPattern
+// with a GroupID, or call Subscribe or Assign later. A zero value selects the default; durations and sizes must not be
+// negative. The names in parentheses are the Kafka properties that [Options.Set] accepts.
 type Options struct {
-	// BootstrapServers are addresses host:port of some brokers: bootstrap.servers.
+	// BootstrapServers lists the host:port addresses used to discover the cluster (bootstrap.servers).
 	BootstrapServers []string
-	// ClientID is told to brokers: client.id. Default: stele-consumer.
+	// ClientID identifies the client in requests (client.id). Default: stele-consumer.
 	ClientID string
-	// ClientRack is where the client is; brokers with a replica selector then let it read from a replica nearby:
-	// client.rack.
+	// ClientRack is the client's rack (client.rack). Brokers with a replica selector use it to direct fetches to a
+	// nearby follower (KIP-392).
 	ClientRack string
 
-	// GroupID is the group to be a member of, or, with Assign, to commit in: group.id.
+	// GroupID is the consumer group to join (group.id). With Assign, it is used only to store offsets.
 	GroupID string
-	// GroupInstanceID makes the member a static one: its partitions wait for it for SessionTimeout: group.instance.id.
+	// GroupInstanceID enables static membership (group.instance.id, KIP-345): a member that restarts within the session
+	// timeout keeps its partitions.
 	GroupInstanceID string
-	// Protocol is Classic by default: group.protocol.
+	// Protocol is the group protocol (group.protocol). Default: Classic.
 	Protocol Protocol
-	// Assignors are for Classic. Default: RangeAssignor, then CooperativeStickyAssignor: partition.assignment.strategy.
+	// Assignors lists the assignors for Classic in order of preference (partition.assignment.strategy). Default:
+	// RangeAssignor, CooperativeStickyAssignor.
 	Assignors []Assignor
-	// RemoteAssignor names an assignor of the coordinator, for ConsumerProtocol: group.remote.assignor.
+	// RemoteAssignor names the server-side assignor for ConsumerProtocol (group.remote.assignor). By default the
+	// coordinator chooses.
 	RemoteAssignor string
-	// Topics are what the group reads.
+	// Topics is the initial subscription. It requires a GroupID and cannot be combined with TopicPattern.
 	Topics []string
-	// TopicPattern matches whole names of topics that the group reads, those that are made later too; internal ones are
-	// left out.
+	// TopicPattern subscribes to every non-internal topic whose entire name matches. Topics created later are found at
+	// the next metadata refresh. It requires a GroupID.
 	TopicPattern *regexp.Regexp
 
-	// Reset is where to begin without a position. Default: ResetLatest: auto.offset.reset.
+	// Reset selects the position when there is no valid one (auto.offset.reset). Default: ResetLatest.
 	Reset ResetPolicy
-	// Isolation is ReadUncommitted by default: isolation.level.
+	// Isolation is the isolation level (isolation.level). Default: ReadUncommitted.
 	Isolation Isolation
-	// CheckOnFetch sends the epoch of the position with each fetch, so that a cut log is noticed also when no new leader
-	// is known yet. It needs brokers that honour it for consumers, as Stele and Kafka 4 do.
+	// CheckOnFetch sends the last fetched epoch in every Fetch request, so that truncation is detected even before the
+	// consumer learns of a leader change. The broker must honor that field for consumers, as Stele and Kafka 4 do.
 	CheckOnFetch bool
 
-	// DisableAutoCommit turns the automatic commit off: enable.auto.commit=false.
+	// DisableAutoCommit turns off automatic commits, including those on revocation and Close
+	// (enable.auto.commit=false).
 	DisableAutoCommit bool
-	// AutoCommitInterval is how often Poll commits what was consumed. Default 5 s: auto.commit.interval.ms.
+	// AutoCommitInterval is how often Poll commits the positions (auto.commit.interval.ms). Default: 5 s.
 	AutoCommitInterval time.Duration
 
-	// FetchMinBytes is how much a broker waits for, up to FetchMaxWait. Default 1: fetch.min.bytes.
+	// FetchMinBytes is the amount of data that a broker waits for before it responds (fetch.min.bytes). Default: 1.
 	FetchMinBytes int32
-	// FetchMaxWait defaults to 500 ms: fetch.max.wait.ms.
+	// FetchMaxWait is the longest that a broker waits for FetchMinBytes (fetch.max.wait.ms). Default: 500 ms.
 	FetchMaxWait time.Duration
-	// FetchMaxBytes bounds one answer of a broker, and what is buffered in all: no more is fetched while there are as
-	// many bytes that Poll has not taken. A first batch that is larger comes all the same. Default 50 MiB:
-	// fetch.max.bytes.
+	// FetchMaxBytes limits the size of a Fetch response (fetch.max.bytes); a larger first batch is still returned.
+	// Fetching also stops while this many bytes are buffered for unpaused partitions. Default: 50 MiB.
 	FetchMaxBytes int32
-	// MaxPartitionFetchBytes is the same for one partition. While one has as many, the others of its broker are fetched
-	// once in FetchMaxWait. Default 1 MiB: max.partition.fetch.bytes.
+	// MaxPartitionFetchBytes is the per-partition equivalent of FetchMaxBytes (max.partition.fetch.bytes). While a
+	// partition's buffer is full, the other partitions on its broker are fetched once per FetchMaxWait. Default: 1 MiB.
 	MaxPartitionFetchBytes int32
-	// MaxPollRecords bounds what one Poll returns. Default 500, as in Kafka; a loop over Batches is faster with more:
-	// max.poll.records.
+	// MaxPollRecords limits the records returned by one Poll (max.poll.records). Larger values speed up loops over
+	// Fetch.Batches. Default: 500.
 	MaxPollRecords int
 	// ReuseRecords makes iterators yield the same Record each time and avoids copying its bytes. A record is then valid
 	// only in the loop iteration that received it; use Record.Clone to keep one.
 	ReuseRecords bool
-	// SkipCRCs does not check batches for damage: check.crcs=false.
+	// SkipCRCs disables CRC verification of fetched batches (check.crcs=false).
 	SkipCRCs bool
 
-	// MaxPollInterval is how long the program may go without a Poll before its partitions go to others. Default 5 min:
-	// max.poll.interval.ms.
+	// MaxPollInterval is the longest time allowed between Polls before the consumer gives up its partitions
+	// (max.poll.interval.ms). Default: 5 min.
 	MaxPollInterval time.Duration
-	// SessionTimeout is how long the coordinator waits for a heartbeat, with Classic. Default 45 s: session.timeout.ms.
+	// SessionTimeout is how long the coordinator waits for a heartbeat before it removes a Classic member
+	// (session.timeout.ms). Default: 45 s.
 	SessionTimeout time.Duration
-	// HeartbeatInterval is at most a third of SessionTimeout. Default 3 s: heartbeat.interval.ms.
+	// HeartbeatInterval is the time between Classic heartbeats (heartbeat.interval.ms). Default: 3 s or a third of
+	// SessionTimeout, whichever is less.
 	HeartbeatInterval time.Duration
 
-	// RequestTimeout bounds one request. Default 30 s: request.timeout.ms.
+	// RequestTimeout limits the wait for one response (request.timeout.ms). Default: 30 s.
 	RequestTimeout time.Duration
-	// RetryBackoff is the wait after a first failure; it doubles up to RetryBackoffMax. Defaults 100 ms and 1 s:
-	// retry.backoff.ms, retry.backoff.max.ms.
+	// RetryBackoff is the initial retry delay, which doubles up to RetryBackoffMax (retry.backoff.ms,
+	// retry.backoff.max.ms). Defaults: 100 ms and 1 s.
 	RetryBackoff, RetryBackoffMax time.Duration
-	// MetadataMaxAge is how old knowledge of leaders, and a choice of a nearby replica, may get. Default 5 min:
-	// metadata.max.age.ms.
+	// MetadataMaxAge is how long metadata and a preferred read replica are cached (metadata.max.age.ms). Default: 5
+	// min.
 	MetadataMaxAge time.Duration
-	// AllowAutoCreateTopics lets brokers make topics that are asked for. Default false, unlike Kafka's consumer:
-	// allow.auto.create.topics.
+	// AllowAutoCreateTopics lets brokers create missing topics that the consumer requests (allow.auto.create.topics).
+	// Default: false, unlike Kafka's Java consumer.
 	AllowAutoCreateTopics bool
 
-	// OnReset is told of each move of a position, in order, inside Poll and before records after the move are returned.
+	// OnReset is called for each ResetEvent, in order. It runs inside Poll, before any record from the new position is
+	// returned, or inside Close.
 	OnReset func(ResetEvent)
-	// OnAssigned, OnRevoked and OnLost are told of a rebalance, inside Poll. In OnRevoked the partitions are still this
-	// consumer's: a commit there is safe. In OnLost they may be another's already, and a commit is refused. In
-	// OnAssigned the positions are not known yet, and Seek sets them.
+	// OnAssigned, OnRevoked and OnLost are the rebalance callbacks. They run inside Poll or Close.
+	//
+	// OnAssigned receives the added partitions and may call Seek to set their positions. OnRevoked runs while the
+	// consumer still owns the partitions, so it may commit. OnLost runs when another member may already own them, and
+	// commits for them fail.
 	OnAssigned, OnRevoked, OnLost func(context.Context, []TopicPartition)
 
-	// Logger gets one WARN line for each reset. Default: slog.Default().
+	// Logger receives the consumer's log, including one line per ResetEvent. Default: slog.Default().
 	Logger *slog.Logger
 
-	// TLS makes connections with it; nil: plain.
+	// TLS configures TLS for broker connections. Nil means plaintext.
 	TLS *tls.Config
-	// SASL mechanisms, tried in order.
+	// SASL lists the authentication mechanisms in order of preference.
 	SASL []sasl.Mechanism
-	// Dialer makes connections, and then has to do TLS itself.
+	// Dialer, if set, opens broker connections and is responsible for TLS.
 	Dialer func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// property is one of Kafka's names and how its value is taken.
+// property maps a Kafka consumer property to its parser.
 type property struct {
 	name string
 	set  func(o *Options, value string) error
@@ -159,7 +169,7 @@ func millis(at func(*Options) *time.Duration) func(*Options, string) error {
 	return func(o *Options, v string) error {
 		n, err := strconv.ParseInt(v, 10, 32)
 		if err != nil || n <= 0 {
-			return errors.New("a positive number of milliseconds")
+			return errors.New("must be a positive number of milliseconds")
 		}
 		*at(o) = time.Duration(n) * time.Millisecond
 		return nil
@@ -170,7 +180,7 @@ func number(at func(*Options) *int32) func(*Options, string) error {
 	return func(o *Options, v string) error {
 		n, err := strconv.ParseInt(v, 10, 32)
 		if err != nil || n <= 0 {
-			return errors.New("a positive number")
+			return errors.New("must be a positive number")
 		}
 		*at(o) = int32(n)
 		return nil
@@ -181,7 +191,7 @@ func flag(at func(*Options) *bool, negated bool) func(*Options, string) error {
 	return func(o *Options, v string) error {
 		b, err := strconv.ParseBool(v)
 		if err != nil {
-			return errors.New("true or false")
+			return errors.New("must be true or false")
 		}
 		*at(o) = b != negated
 		return nil
@@ -221,7 +231,7 @@ var properties = []property{
 		case "read_uncommitted":
 			o.Isolation = ReadUncommitted
 		default:
-			return errors.New("read_committed or read_uncommitted")
+			return errors.New("must be read_committed or read_uncommitted")
 		}
 		return nil
 	}},
@@ -247,10 +257,11 @@ var properties = []property{
 	{"session.timeout.ms", millis(func(o *Options) *time.Duration { return &o.SessionTimeout })},
 }
 
-// ErrUnknownProperty is returned by Set for a name that is none of Kafka's, or that has no meaning here.
+// ErrUnknownProperty is wrapped in the error that [Options.Set] returns for an unsupported property name.
 var ErrUnknownProperty = errors.New("not a setting that this consumer uses")
 
-// Set takes a setting by Kafka's name, as a properties file has it.
+// Set sets an option by its Kafka property name, for example Set("max.poll.records", "100"). It returns an error for an
+// invalid value, and one that wraps [ErrUnknownProperty] for an unsupported name.
 func (o *Options) Set(name, value string) error {
 	i, ok := slices.BinarySearchFunc(properties, name, func(p property, name string) int { return strings.Compare(p.name, name) })
 	if !ok {
@@ -264,7 +275,7 @@ func (o *Options) Set(name, value string) error {
 
 func (o *Options) checkProtocol() error {
 	if o.Protocol != "" && o.Protocol != Classic && o.Protocol != ConsumerProtocol {
-		return fmt.Errorf("group.protocol %s: classic or consumer", o.Protocol)
+		return fmt.Errorf("group.protocol %s: must be classic or consumer", o.Protocol)
 	}
 	return nil
 }
@@ -272,7 +283,7 @@ func (o *Options) checkProtocol() error {
 func (o *Options) checkAssignors() error {
 	for _, a := range o.Assignors {
 		if _, ok := balancers[a]; !ok {
-			return fmt.Errorf("partition.assignment.strategy %s: range, roundrobin, sticky or cooperative-sticky", a)
+			return fmt.Errorf("partition.assignment.strategy %s: must be range, roundrobin, sticky or cooperative-sticky", a)
 		}
 	}
 	return nil
@@ -294,7 +305,7 @@ func (o *Options) complete() error {
 	case subscribed && o.GroupID == "":
 		return errors.New("consumer: a subscription needs a group.id; without a group use Assign")
 	case o.Reset.kind == resetByDuration && o.Reset.back < 0:
-		return errors.New("consumer: auto.offset.reset: a negative duration")
+		return errors.New("consumer: auto.offset.reset: the duration must not be negative")
 	}
 	fill(&o.ClientID, "stele-consumer")
 	fill(&o.Protocol, Classic)
@@ -323,11 +334,11 @@ func (o *Options) complete() error {
 		"retry.backoff.ms": o.RetryBackoff, "metadata.max.age.ms": o.MetadataMaxAge,
 	} {
 		if d < 0 {
-			return fmt.Errorf("consumer: %s: negative", name)
+			return fmt.Errorf("consumer: %s must not be negative", name)
 		}
 	}
 	if o.FetchMinBytes < 0 || o.FetchMaxBytes < 0 || o.MaxPartitionFetchBytes < 0 || o.MaxPollRecords < 0 {
-		return errors.New("consumer: a negative number of bytes or records")
+		return errors.New("consumer: fetch sizes and max.poll.records must not be negative")
 	}
 	return nil
 }

@@ -123,8 +123,8 @@ func (c *Consumer) enter(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	c.settle()
-	c.giveBack()
+	c.advancePositions()
+	c.requeue()
 	c.idleSince = time.Time{}
 	return nil
 }
@@ -140,7 +140,7 @@ func (c *Consumer) maintain() time.Time {
 	if c.group != nil && !c.group.started {
 		c.group.started = true
 		c.wg.Go(c.group.run)
-		c.tick()
+		c.wakeAll()
 	}
 	if c.o.GroupID == "" || c.o.DisableAutoCommit || c.committing {
 		return time.Time{}
@@ -179,7 +179,7 @@ func (c *Consumer) collect() (*Fetch, error) {
 	}
 	// A new failure comes before records. A reported one alternates with them, so that neither starves.
 	var repeated error
-	for _, tp := range c.turn {
+	for _, tp := range c.order {
 		switch p := c.parts[tp]; {
 		case p.m.err == nil || p.held:
 		case p.m.err != p.reported:
@@ -199,12 +199,12 @@ func (c *Consumer) collect() (*Fetch, error) {
 	return nil, repeated
 }
 
-// gather makes a Fetch of what is buffered, nil when there is nothing for the program.
+// gather builds a Fetch from the buffered records. It returns nil if there are none to deliver.
 func (c *Consumer) gather() *Fetch {
 	f := &Fetch{c: c}
 	left := c.o.MaxPollRecords
 	served := 0
-	for i, tp := range c.turn {
+	for i, tp := range c.order {
 		p := c.parts[tp]
 		if p.paused || p.held || p.m.state != fetching || len(p.queue) == 0 {
 			continue
@@ -218,13 +218,13 @@ func (c *Consumer) gather() *Fetch {
 	if len(f.parts) == 0 {
 		return nil
 	}
-	c.turn = append(c.turn[served:len(c.turn):len(c.turn)], c.turn[:served]...)
+	c.order = append(c.order[served:len(c.order):len(c.order)], c.order[:served]...)
 	c.out = f
 	for _, other := range c.fetchers {
 		signal(other.wake)
 	}
 	if left == c.o.MaxPollRecords {
-		c.settle() // nothing but batches without records for the program
+		c.advancePositions() // advance past the control, aborted and empty batches
 		c.out = nil
 		signal(c.ready)
 		return nil
@@ -233,9 +233,9 @@ func (c *Consumer) gather() *Fetch {
 	return f
 }
 
-// takeFrom moves chunks of a partition into a Fetch, at most as many as hold left records; it says how many are left.
+// takeFrom moves up to left records from a partition's buffer into f and returns the remaining allowance.
 func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
-	void := p.live()
+	invalid := p.invalidFlag()
 	var prev *Batch
 	for len(p.queue) > 0 && left > 0 {
 		ch := p.queue[0]
@@ -254,7 +254,7 @@ func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
 			c.unqueue(p)
 		}
 		left -= max(n, 0)
-		b := &Batch{c: c, p: p, void: void, prev: prev, topicID: p.m.id, chunk: ch, settled: ch.from}
+		b := &Batch{c: c, p: p, invalid: invalid, prev: prev, topicID: p.m.id, chunk: ch, settled: ch.from}
 		if !b.skip {
 			prev = b
 		}
@@ -271,8 +271,8 @@ func (c *Consumer) unqueue(p *partition) {
 	p.bytes -= n
 }
 
-// settle advances the positions over the records that the program has taken from the last Fetch.
-func (c *Consumer) settle() {
+// advancePositions advances the positions over the records that the program has taken from the last Fetch.
+func (c *Consumer) advancePositions() {
 	if c.out == nil {
 		return
 	}
@@ -291,15 +291,15 @@ func (c *Consumer) settle() {
 			// The batch came from a previous leader. A validation since then covered only a lower position.
 			m.check()
 			c.discard(b.p)
-			c.tick()
+			c.wakeAll()
 		case m.stalled && m.ahead.Offset == taken:
-			c.tick() // the buffer is drained, so fetching resumes
+			c.wakeAll() // the buffer is drained, so fetching resumes
 		}
 	}
 }
 
-// giveBack puts what no loop has taken of the last Fetch back before what is buffered, and ends that Fetch.
-func (c *Consumer) giveBack() {
+// requeue invalidates the last Fetch and returns its unconsumed records to the front of the buffers.
+func (c *Consumer) requeue() {
 	if c.out == nil {
 		return
 	}
@@ -308,7 +308,7 @@ func (c *Consumer) giveBack() {
 	for i := len(parts) - 1; i >= 0; i-- {
 		b := parts[i]
 		p := b.p
-		if b.void.Load() || c.parts[p.tp] != p || b.settled >= b.to || b.version != p.version {
+		if b.invalid.Load() || c.parts[p.tp] != p || b.settled >= b.to || b.version != p.version {
 			continue
 		}
 		rest := b.chunk
@@ -316,11 +316,11 @@ func (c *Consumer) giveBack() {
 		p.queue = append([]chunk{rest}, p.queue...)
 		p.bytes += int64(len(rest.batch))
 	}
-	// A loop that still runs over the old Fetch would take records a second time.
+	// Stop any iterator over the old Fetch, which would otherwise deliver records twice.
 	for _, b := range parts {
-		b.void.Store(true)
-		if b.p.void == b.void {
-			b.p.void = nil
+		b.invalid.Store(true)
+		if b.p.invalid == b.invalid {
+			b.p.invalid = nil
 		}
 	}
 }

@@ -6,20 +6,20 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// state is what may be done with a partition's position.
+// state is the fetch state of a partition.
 type state int8
 
 const (
-	initializing    state = iota // no position yet: the committed offset is asked for
-	awaitReset                   // no position: the log's ends are asked for
-	awaitValidation              // a position that has to be checked before it is used
-	fetching                     // a position that may be fetched from and committed
-	failed                       // a position that needs a Seek
+	initializing    state = iota // waiting for the committed offset
+	awaitReset                   // waiting for an offset reset
+	awaitValidation              // the position must be validated before fetching
+	fetching                     // the position is valid
+	failed                       // stopped until the next seek
 )
 
-// leaderAndEpoch is who leads a partition, as far as is known.
+// leaderAndEpoch is the last known leader of a partition.
 type leaderAndEpoch struct {
-	node  int32 // -1: nobody
+	node  int32 // -1 if there is no leader
 	epoch Epoch
 }
 
@@ -28,31 +28,30 @@ func (l leaderAndEpoch) olderThan(other leaderAndEpoch) bool {
 	return l.epoch.known && other.epoch.known && l.epoch.value < other.epoch.value
 }
 
-// tuning is what a machine has to know of the consumer's options.
-type tuning struct {
+// machineConfig holds the options that a machine needs.
+type machineConfig struct {
 	policy          ResetPolicy
 	group           string
-	commits         bool // there is a group to ask for a committed offset
+	commits         bool // a group is set, so there may be a committed offset
 	retryBackoff    time.Duration
 	retryBackoffMax time.Duration
 	requestTimeout  time.Duration
 	metadataMaxAge  time.Duration
-	transientLimit  time.Duration // how long an offset within the log may be refused
+	transientLimit  time.Duration // how long a valid offset may be rejected before an error
 	lastEpoch       bool          // fetches carry the position's epoch
 }
 
-// machine is the position of one partition and what may happen to it. It is pure: events and answers go in by its
-// methods with the time, questions come out of want and fetchable, and all else that follows is in the effects. It
-// belongs to one goroutine at a time.
+// machine is the state machine for one partition's position. It is pure: methods take responses and the current time
+// and return effects, and nextRequest and fetchable return the requests to send. It is not safe for concurrent use.
 type machine struct {
 	tp TopicPartition
-	t  *tuning
+	t  *machineConfig
 
 	state  state
-	has    bool     // there is a position
-	pos    Position // of what was consumed
-	known  bool     // its epoch is that of a consumed batch, not of a lookup
-	ahead  Position // where fetching goes on: pos, and what is buffered above it
+	has    bool     // pos is set
+	pos    Position // after the last consumed record
+	known  bool     // pos.Epoch came from a consumed batch, not from a lookup
+	ahead  Position // next fetch position, after the buffered records
 	leader leaderAndEpoch
 	id     [16]byte // topic id, zero when unknown
 	// confirmed is how often the metadata repeated a leader epoch that is older than the position's.
@@ -64,31 +63,31 @@ type machine struct {
 	previous boundPosition // from an earlier assignment or topic ID, until a new position is set
 
 	history   history
-	committed Optional[Position] // as it stands at the coordinator, as far as is known
+	committed Optional[Position] // last known committed position
 
-	replica      int32 // to fetch from instead of the leader, -1 none
+	replica      int32 // preferred read replica, or -1
 	replicaUntil time.Time
-	stalled      bool // fetching stopped at ahead; it begins again when all below it is consumed
+	stalled      bool // fetching is suspended until the buffer is consumed
 	// interrupted is set from a failed fetch to the next successful one. Fetches then carry the last fetched epoch,
 	// because the broker may have come back with a different log under the same leader epoch.
 	interrupted bool
 	emptySince  time.Time // start of the current run of empty fetches, or zero
 
-	asked int32 // by a validation: the epoch to ask about, and how far the histories may agree
-	limit int64
+	requestedEpoch int32 // epoch being validated; limit bounds the divergence offset
+	limit          int64
 
 	lookup *lookup
 
-	// generation counts the moves: what was fetched before one is not used after it.
+	// generation is incremented when the position is moved, which invalidates earlier fetches.
 	generation uint64
-	flight     uint64 // the question under way, 0 none
-	questions  uint64
+	flight     uint64 // number of the request in flight, or 0
+	requests   uint64
 
-	retryAt  time.Time
-	attempts int
-	outage   outage
-	refused  time.Time // since when an offset within the log is refused; zero: it is not
-	err      error     // of failed
+	retryAt       time.Time
+	attempts      int
+	outage        outage
+	rejectedSince time.Time // when the leader first rejected a valid offset, or zero
+	err           error     // set in state failed
 }
 
 // boundPosition is a position and the ID of the topic in which it is valid. A zero ID is unknown.
@@ -100,102 +99,102 @@ type boundPosition struct {
 // differentTopics reports whether two topic IDs are both known and not equal.
 func differentTopics(a, b [16]byte) bool { return a != b && a != [16]byte{} && b != [16]byte{} }
 
-// effects is what follows from an event.
+// effects lists the actions that the caller must take after a machine transition.
 type effects struct {
-	refresh bool         // the metadata is, or may be, out of date
+	refresh bool         // refresh the metadata
 	idle    bool         // fetches have been empty for idleCheckInterval
-	events  []ResetEvent // moves, in order
-	raise   error        // for Poll to return once; the error of a failed machine is returned until it is mended
-	discard bool         // what is buffered must not be handed out
+	events  []ResetEvent // to report, in order
+	raise   error        // returned by Poll once, unlike machine.err
+	discard bool         // drop the buffered records
 }
 
-func newMachine(tp TopicPartition, t *tuning) *machine {
+func newMachine(tp TopicPartition, t *machineConfig) *machine {
 	return &machine{tp: tp, t: t, leader: leaderAndEpoch{node: -1}, replica: -1}
 }
 
-// askKind is a kind of question.
-type askKind int8
+// requestKind identifies the API and purpose of an offsetRequest.
+type requestKind int8
 
 const (
-	askCommitted askKind = iota // of the coordinator
-	askStart                    // ListOffsets -2
-	askEnd                      // ListOffsets -1
-	askTime                     // ListOffsets by time
-	askEpochEnd                 // OffsetForLeaderEpoch
+	kindCommitted requestKind = iota // OffsetFetch
+	kindLogStart                     // ListOffsets -2
+	kindLogEnd                       // ListOffsets -1
+	kindTimestamp                    // ListOffsets by time
+	kindEpochEnd                     // OffsetForLeaderEpoch
 )
 
-// question is one that the machine wants answered.
-type question struct {
-	kind      askKind
+// offsetRequest is one partition's share of an OffsetFetch, ListOffsets or OffsetForLeaderEpoch request.
+type offsetRequest struct {
+	kind      requestKind
 	number    uint64
 	id        [16]byte // topic ID
-	node      int32    // the leader; not for askCommitted
+	node      int32    // the leader; unused by kindCommitted
 	current   Epoch    // the leader's epoch
-	epoch     int32    // for askEpochEnd
-	timestamp int64    // for the others
+	epoch     int32    // for kindEpochEnd
+	timestamp int64    // for ListOffsets
 }
 
-// answer is the reply to a question.
-type answer struct {
+// offsetResponse is the result of an offsetRequest.
+type offsetResponse struct {
 	number      uint64
-	err         error // no reply: the network, or a broker that is not known
+	err         error // the request failed and should be retried
 	code        int16
 	offset      int64
 	epoch       int32
 	timestamp   int64
-	unsupported bool // the broker does not know the request in a version that can be used
-	consumed    bool // askCommitted: the epoch is marked as that of a consumed batch
+	unsupported bool // the broker supports no usable version of the API
+	consumed    bool // the commit's metadata is consumedMark
 }
 
-// want is the next question, if there is one to ask now; otherwise until says when to look again, zero for not before
-// something happens.
-func (m *machine) want(now time.Time) (q question, ok bool, until time.Time) {
+// nextRequest returns the request to send now, if any, and marks it as in flight. Otherwise until is the time to call
+// again, or zero to wait for the next event.
+func (m *machine) nextRequest(now time.Time) (q offsetRequest, ok bool, until time.Time) {
 	if m.flight != 0 || m.state == failed || !m.described {
-		return question{}, false, time.Time{}
+		return offsetRequest{}, false, time.Time{}
 	}
 	if m.state == initializing && !m.t.commits {
 		m.begin(CauseNoCommit, m.t.policy)
 	}
 	if m.state == fetching {
 		if now.Before(m.retryAt) {
-			return question{}, false, m.retryAt
+			return offsetRequest{}, false, m.retryAt
 		}
 		if m.replica >= 0 && now.Before(m.replicaUntil) {
-			return question{}, false, m.replicaUntil
+			return offsetRequest{}, false, m.replicaUntil
 		}
-		return question{}, false, time.Time{}
+		return offsetRequest{}, false, time.Time{}
 	}
-	q = question{id: m.id, node: m.leader.node, current: m.leader.epoch}
+	q = offsetRequest{id: m.id, node: m.leader.node, current: m.leader.epoch}
 	switch {
 	case m.state == initializing:
-		q.kind = askCommitted
+		q.kind = kindCommitted
 	case m.leader.node < 0 || m.outdated():
-		return question{}, false, time.Time{}
+		return offsetRequest{}, false, time.Time{}
 	case m.lookup != nil:
-		q.kind, q.timestamp, q.epoch = m.lookup.next(now, m.asked)
+		q.kind, q.timestamp, q.epoch = m.lookup.next(now, m.requestedEpoch)
 	default:
-		q.kind, q.epoch = askEpochEnd, m.asked
+		q.kind, q.epoch = kindEpochEnd, m.requestedEpoch
 	}
 	if now.Before(m.retryAt) {
-		return question{}, false, m.retryAt
+		return offsetRequest{}, false, m.retryAt
 	}
-	m.questions++
-	m.flight, q.number = m.questions, m.questions
+	m.requests++
+	m.flight, q.number = m.requests, m.requests
 	return q, true, time.Time{}
 }
 
-// fetchTag is what a fetch of the partition was made with; its result is judged by it.
+// fetchTag records the parameters of a partition's fetch, so that a stale response can be recognized.
 type fetchTag struct {
 	id         [16]byte // topic ID
 	node       int32
-	leader     bool // the node was asked as the leader
+	leader     bool // node is the leader, not a read replica
 	current    Epoch
 	offset     int64
 	last       Epoch // LastFetchedEpoch
 	generation uint64
 }
 
-// fetchable is how to fetch the partition now, if it may be.
+// fetchable returns the parameters of the next fetch and reports whether the partition may be fetched now.
 func (m *machine) fetchable(now time.Time) (fetchTag, bool) {
 	if m.state != fetching || m.leader.node < 0 || m.outdated() || now.Before(m.retryAt) {
 		return fetchTag{}, false
@@ -223,15 +222,15 @@ func (m *machine) fetchable(now time.Time) (fetchTag, bool) {
 	return tag, true
 }
 
-// outdated says that the position is of a later epoch than the leader that is known: an older leader would not know the
-// epoch, and would seem to have lost it. Metadata that says the same again and again is believed.
+// outdated reports whether the position's epoch is newer than the known leader's. Validating against such a stale
+// leader would report a false truncation. Metadata that keeps repeating the older epoch is eventually trusted.
 func (m *machine) outdated() bool {
 	epoch, ok := m.pos.Epoch.Get()
 	current, known := m.leader.epoch.Get()
 	return m.has && ok && known && epoch > current && m.confirmed < confirmations
 }
 
-// confirmations is how often metadata has to repeat an epoch older than a position's.
+// confirmations is the number of Metadata responses needed to trust a leader epoch older than the position's.
 const confirmations = 3
 
 // usable reports whether the position is known and validated.
@@ -256,7 +255,7 @@ func (m *machine) backoff(now time.Time) {
 	m.attempts++
 }
 
-func (m *machine) settled() { m.attempts, m.retryAt, m.outage = 0, time.Time{}, outage{} }
+func (m *machine) resetBackoff() { m.attempts, m.retryAt, m.outage = 0, time.Time{}, outage{} }
 
 // retry handles a retriable failure: err, or the error code if err is nil.
 func (m *machine) retry(code int16, err error, now time.Time) effects {
@@ -275,9 +274,9 @@ func (m *machine) unavailable(cause error, now time.Time) error {
 	return nil
 }
 
-// learn applies the partition's metadata. Stale responses have been filtered out, so a lower leader epoch means that
-// the cluster was rolled back.
-func (m *machine) learn(leader leaderAndEpoch, id [16]byte) (eff effects) {
+// onMetadata applies the partition's metadata. Stale responses have been filtered out, so a lower leader epoch means
+// that the cluster was rolled back.
+func (m *machine) onMetadata(leader leaderAndEpoch, id [16]byte) (eff effects) {
 	m.described = true
 	recreated := differentTopics(m.id, id)
 	if recreated {
@@ -294,8 +293,8 @@ func (m *machine) learn(leader leaderAndEpoch, id [16]byte) (eff effects) {
 	}
 	rolledBack := leader.olderThan(m.leader)
 	m.leader, m.replica, m.confirmed = leader, -1, 0
-	m.settled()
-	m.forget()
+	m.resetBackoff()
+	m.cancelRequest()
 	if m.lookup != nil {
 		m.lookup.restart()
 	}
@@ -321,12 +320,12 @@ func (m *machine) learn(leader leaderAndEpoch, id [16]byte) (eff effects) {
 	return effects{discard: true}
 }
 
-// forget makes the answer to a question under way be ignored.
-func (m *machine) forget() { m.flight = 0 }
+// cancelRequest causes the response to the request in flight to be ignored.
+func (m *machine) cancelRequest() { m.flight = 0 }
 
 // check starts validation of the position, if it has an epoch. The caller must discard the buffered records.
 func (m *machine) check() {
-	m.forget()
+	m.cancelRequest()
 	m.rewind()
 	m.lookup = nil
 	epoch, ok := m.pos.Epoch.Get()
@@ -334,39 +333,39 @@ func (m *machine) check() {
 		m.state, m.rollback = fetching, Epoch{}
 		return
 	}
-	m.state, m.asked, m.limit = awaitValidation, epoch, m.pos.Offset
+	m.state, m.requestedEpoch, m.limit = awaitValidation, epoch, m.pos.Offset
 	if reused, ok := m.rollback.Get(); ok && epoch >= reused {
-		m.asked = reused - 1
+		m.requestedEpoch = reused - 1
 		if first, ok := m.history.first(); ok && first.epoch >= reused {
 			m.limit = first.start
 		} else if ok {
-			_, m.limit = m.history.endOffsetFor(m.asked, m.limit)
+			_, m.limit = m.history.endOffsetFor(m.requestedEpoch, m.limit)
 		}
 	}
 }
 
-// place puts the position somewhere; all that was fetched before is void.
-func (m *machine) place(to Position, known bool) {
+// setPosition sets the position and invalidates earlier fetches.
+func (m *machine) setPosition(to Position, known bool) {
 	m.has, m.pos, m.ahead, m.known = true, to, to, known
 	m.previous = boundPosition{}
-	m.lookup, m.err, m.stalled, m.refused = nil, nil, false, time.Time{}
+	m.lookup, m.err, m.stalled, m.rejectedSince = nil, nil, false, time.Time{}
 	m.state, m.rollback = fetching, Epoch{}
 	m.generation++
-	m.forget()
-	m.settled()
+	m.cancelRequest()
+	m.resetBackoff()
 }
 
-// seek puts the position where the program wants it; one with an epoch is checked first.
+// seek moves to a position chosen by the application, and starts validation if it has an epoch.
 func (m *machine) seek(to Position, now time.Time) (eff effects) {
 	ev := m.event(CauseSeek, now)
 	ev.To = Known(to)
 	m.span(&ev)
 	if first, ok := m.history.first(); ok && to.Offset >= first.start && to.Offset <= m.pos.Offset {
-		m.history.cut(to.Offset)
+		m.history.truncate(to.Offset)
 	} else {
 		m.history.clear()
 	}
-	m.place(to, false)
+	m.setPosition(to, false)
 	m.check()
 	eff.discard = true
 	if ev.Moved() {
@@ -375,13 +374,13 @@ func (m *machine) seek(to Position, now time.Time) (eff effects) {
 	return eff
 }
 
-// seekByPolicy puts the position where a policy says.
+// seekByPolicy starts a lookup of the position that policy selects.
 func (m *machine) seekByPolicy(policy ResetPolicy) (eff effects) {
 	m.begin(CauseSeek, policy)
 	return effects{discard: true}
 }
 
-// seekNearest goes to the place nearest to the position that is in the log and has the history that was consumed.
+// seekNearest implements Consumer.SeekToNearest.
 func (m *machine) seekNearest(now time.Time) (eff effects) {
 	eff.discard = true
 	cut, ok := m.err.(*LogTruncationError)
@@ -389,7 +388,7 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 	case ok && cut.Divergent.known:
 		at, _ := cut.Divergent.Get()
 		m.lookup = &lookup{cause: CauseTruncated, policy: ResetNearest, start: cut.LogStart, end: cut.LogEnd}
-		m.part(at, cut.AtMost, now, &eff)
+		m.onDivergence(at, cut.AtMost, now, &eff)
 	case ok && cut.TopicRecreated:
 		m.begin(CauseTopicRecreated, ResetNearest)
 	case ok:
@@ -406,11 +405,11 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 	return eff
 }
 
-// restore begins at a committed position.
+// restore starts from a committed position and validates it.
 func (m *machine) restore(to Position, consumed bool) {
 	m.committed = Known(to)
 	m.history.clear()
-	m.place(to, consumed)
+	m.setPosition(to, consumed)
 	m.check()
 }
 
@@ -428,25 +427,25 @@ func (m *machine) deliver(generation uint64, epoch int32, from, to int64) bool {
 	return true
 }
 
-// rewind makes fetching go on at the position again: what was fetched above it is gone.
+// rewind makes the next fetch start at the position. The caller must discard the buffered records.
 func (m *machine) rewind() { m.ahead, m.stalled = m.pos, false }
 
 // idleCheckInterval is how often a partition without new records has its leader and read replica confirmed. A broker
 // that is cut off from the cluster keeps returning empty responses without an error.
 const idleCheckInterval = 10 * time.Second
 
-// fetched is the result of a fetch of the partition.
-type fetched struct {
+// fetchResult is the outcome of a fetch for one partition.
+type fetchResult struct {
 	err       error // the cause of codeNetworkException
 	code      int16
 	records   bool
 	next      Position // after the last batch, when there are records
 	diverging Optional[Position]
-	preferred int32 // replica to read from, -1 none
+	preferred int32 // preferred read replica, or -1
 }
 
-// take applies the result of the fetch made with tag and reports whether its records may be buffered.
-func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff effects) {
+// onFetch applies the result of the fetch made with tag and reports whether its records may be buffered.
+func (m *machine) onFetch(tag fetchTag, f fetchResult, now time.Time) (use bool, eff effects) {
 	if m.state != fetching || tag.generation != m.generation || tag.id != m.id || tag.offset != m.ahead.Offset ||
 		tag.current != m.leader.epoch || tag.leader && tag.node != m.leader.node {
 		return false, eff
@@ -456,12 +455,12 @@ func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff ef
 	case f.code == codeNone && diverges && ahead:
 		m.stalled = true
 	case f.code == codeNone && diverges:
-		m.asked, m.limit = orMinus(tag.last), m.pos.Offset
+		m.requestedEpoch, m.limit = toWire(tag.last), m.pos.Offset
 		m.state = awaitValidation
-		m.answered(answer{offset: at.Offset, epoch: orMinus(at.Epoch)}, now, &eff)
+		m.onEpochEnd(offsetResponse{offset: at.Offset, epoch: toWire(at.Epoch)}, now, &eff)
 	case f.code == codeNone:
-		m.settled()
-		m.refused, m.interrupted = time.Time{}, false
+		m.resetBackoff()
+		m.rejectedSince, m.interrupted = time.Time{}, false
 		if f.records {
 			m.ahead, m.emptySince = f.next, time.Time{}
 			return true, eff
@@ -491,21 +490,21 @@ func (m *machine) take(tag fetchTag, f fetched, now time.Time) (use bool, eff ef
 	return false, eff
 }
 
-// damaged says that bytes at an offset cannot be read. The position stays before them.
-func (m *machine) damaged(offset int64, err error, now time.Time) (eff effects) {
+// onCorruption raises a CorruptRecordError and backs off. The position is unchanged.
+func (m *machine) onCorruption(offset int64, err error, now time.Time) (eff effects) {
 	m.backoff(now)
 	eff.raise = &CorruptRecordError{TopicPartition: m.tp, Offset: offset, Err: err}
 	return eff
 }
 
-// reply applies the response to the request in flight; other responses are ignored.
-func (m *machine) reply(a answer, now time.Time) (eff effects) {
+// onResponse applies the response to the request in flight; other responses are ignored.
+func (m *machine) onResponse(a offsetResponse, now time.Time) (eff effects) {
 	if a.number != m.flight || m.flight == 0 {
 		return eff
 	}
 	m.flight = 0
 	if m.state == initializing {
-		m.found(a, now, &eff)
+		m.onCommitted(a, now, &eff)
 		return eff
 	}
 	switch {
@@ -523,15 +522,15 @@ func (m *machine) reply(a answer, now time.Time) (eff effects) {
 		m.backoff(now)
 		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: m.offset(), Err: codeError(a.code)}
 	case m.lookup != nil && m.lookup.step == stepTime:
-		m.settled()
-		m.timed(a, now, &eff)
+		m.resetBackoff()
+		m.onTimestampOffset(a, now, &eff)
 	case m.lookup != nil && m.lookup.step != stepCheck:
-		m.settled()
+		m.resetBackoff()
 		m.lookup.take(a)
 		m.decide(now, &eff)
 	default:
-		m.settled()
-		m.answered(a, now, &eff)
+		m.resetBackoff()
+		m.onEpochEnd(a, now, &eff)
 	}
 	return eff
 }
@@ -543,8 +542,8 @@ func (m *machine) offset() Offset {
 	return Known(m.pos.Offset)
 }
 
-// found applies the OffsetFetch response.
-func (m *machine) found(a answer, now time.Time, eff *effects) {
+// onCommitted applies the OffsetFetch response.
+func (m *machine) onCommitted(a offsetResponse, now time.Time, eff *effects) {
 	switch {
 	case a.err != nil || a.code != codeNone && retriable(a.code):
 		*eff = m.retry(a.code, a.err, now)
@@ -552,11 +551,11 @@ func (m *machine) found(a answer, now time.Time, eff *effects) {
 		m.backoff(now)
 		eff.raise = &PartitionError{TopicPartition: m.tp, Err: codeError(a.code)}
 	case a.offset < 0 && differentTopics(m.previous.id, m.id):
-		m.settled()
+		m.resetBackoff()
 		m.has, m.pos, m.confirmed = true, m.previous.Position, confirmations
 		m.begin(CauseTopicRecreated, m.t.policy)
 	case a.offset < 0:
-		m.settled()
+		m.resetBackoff()
 		m.begin(CauseNoCommit, m.t.policy)
 		if m.t.policy.kind == resetNone {
 			m.fail(&NoOffsetError{m.tp})
@@ -566,19 +565,19 @@ func (m *machine) found(a answer, now time.Time, eff *effects) {
 	}
 }
 
-// answered applies the end offset of an epoch, from OffsetForLeaderEpoch or a diverging Fetch response.
-func (m *machine) answered(a answer, now time.Time, eff *effects) {
-	r, at, atMost := judge(m.pos, m.known, &m.history, m.asked, m.limit, a.offset, a.epoch)
+// onEpochEnd applies the end offset of an epoch, from OffsetForLeaderEpoch or a diverging Fetch response.
+func (m *machine) onEpochEnd(a offsetResponse, now time.Time, eff *effects) {
+	r, at, atMost := validatePosition(m.pos, m.known, &m.history, m.requestedEpoch, m.limit, a.offset, a.epoch)
 	switch r {
-	case askBelow:
-		m.asked, m.limit = orMinus(at.Epoch), at.Offset
-	case stands, unfamiliar:
-		if r == unfamiliar || m.rollback.known {
+	case needOlderEpoch:
+		m.requestedEpoch, m.limit = toWire(at.Epoch), at.Offset
+	case positionValid, historyDiffers:
+		if r == historyDiffers || m.rollback.known {
 			ev := m.event(CauseHistoryDiffers, now)
 			ev.To, ev.AtMost = Known(m.pos), true
 			eff.events = append(eff.events, ev)
 		}
-		if a.epoch < orMinus(m.pos.Epoch) {
+		if a.epoch < toWire(m.pos.Epoch) {
 			// The leader would report every fetch that carries the old epoch as diverging.
 			m.pos.Epoch, m.known = Known(a.epoch), false
 			m.rewind()
@@ -587,23 +586,23 @@ func (m *machine) answered(a answer, now time.Time, eff *effects) {
 		if m.lookup != nil {
 			m.transient(now, eff)
 		}
-	case lost:
+	case epochUnknown:
 		eff.discard = true
 		if m.lookup != nil {
-			m.byPolicy(CauseTruncated, now, eff)
+			m.applyPolicy(CauseTruncated, now, eff)
 			return
 		}
 		m.begin(CauseTruncated, m.t.policy)
 		if m.t.policy.kind == resetNone {
 			m.fail(&LogTruncationError{TopicPartition: m.tp, Position: m.pos})
 		}
-	case parts:
-		m.part(at, atMost || m.rollback.known, now, eff)
+	case logDiverged:
+		m.onDivergence(at, atMost || m.rollback.known, now, eff)
 	}
 }
 
-// part goes to where the histories part, or fails there without a policy.
-func (m *machine) part(at Position, atMost bool, now time.Time, eff *effects) {
+// onDivergence moves the position to the divergence point, or fails the partition under ResetNone.
+func (m *machine) onDivergence(at Position, atMost bool, now time.Time, eff *effects) {
 	eff.discard = true
 	ev := m.event(CauseTruncated, now)
 	if ev.Policy.kind == resetNone {
@@ -612,8 +611,8 @@ func (m *machine) part(at Position, atMost bool, now time.Time, eff *effects) {
 	}
 	ev.To, ev.Divergent, ev.AtMost = Known(at), Known(at.Offset), atMost
 	m.span(&ev)
-	m.history.cut(at.Offset)
-	m.place(at, m.history.epochBefore(at.Offset) == at.Epoch)
+	m.history.truncate(at.Offset)
+	m.setPosition(at, m.history.epochBefore(at.Offset) == at.Epoch)
 	eff.events = append(eff.events, ev)
 }
 
@@ -621,10 +620,10 @@ func (m *machine) fail(err error) {
 	m.state, m.err, m.lookup = failed, err, nil
 	m.ahead = m.pos
 	m.generation++
-	m.forget()
+	m.cancelRequest()
 }
 
-// event is one about the position as it stands.
+// event returns a ResetEvent that starts from the current position.
 func (m *machine) event(cause Cause, now time.Time) ResetEvent {
 	ev := ResetEvent{Time: now, Group: m.t.group, TopicPartition: m.tp, Cause: cause, Policy: m.t.policy, Leader: m.leader.node, LeaderEpoch: m.leader.epoch}
 	if m.has {
@@ -636,7 +635,7 @@ func (m *machine) event(cause Cause, now time.Time) ResetEvent {
 	return ev
 }
 
-// span counts what a move passes over or repeats.
+// span sets ev.Skipped and ev.Repeated.
 func (m *machine) span(ev *ResetEvent) {
 	to, _ := ev.To.Get()
 	from, ok := ev.From.Get()

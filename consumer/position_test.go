@@ -11,123 +11,124 @@ import (
 func epoch(e int32) Epoch { return Known(e) }
 
 func TestValidationByTheTable(t *testing.T) {
-	// The vectors of validation: what a leader's answer means for the position (1000,5), with and without a history that reaches back.
+	// Position (1000,5) is validated against each kind of leader response, with and without epoch history.
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
-		consumed []reign
+		consumed []epochEntry
 		epoch    int32
 		end      int64
-		want     ruling
+		want     validation
 		at       Position
 		atMost   bool
 	}{
-		{"longer", nil, 5, 1200, stands, Position{1000, epoch(5)}, false},
-		{"as long", nil, 5, 1000, stands, Position{1000, epoch(5)}, false},
-		{"cut", nil, 5, 900, parts, Position{900, epoch(5)}, false},
-		{"older, shorter, no history", nil, 4, 700, parts, Position{700, epoch(4)}, true},
-		{"older, longer, no history", nil, 4, 1100, unfamiliar, Position{1000, epoch(5)}, true},
-		{"unknown", nil, -1, -1, lost, Position{}, false},
-		{"unknown end", nil, 5, -1, lost, Position{}, false},
-		{"gap 1", []reign{{1, 0}, {4, 500}, {5, 650}}, 4, 700, parts, Position{650, epoch(4)}, false},
-		{"gap 2", []reign{{0, 0}, {5, 50}}, 3, 1200, askBelow, Position{50, epoch(0)}, false},
-		{"history that begins later", []reign{{5, 980}}, 4, 990, parts, Position{980, epoch(4)}, true},
-		{"history that begins above", []reign{{5, 980}}, 4, 700, parts, Position{700, epoch(4)}, true},
+		{"longer", nil, 5, 1200, positionValid, Position{1000, epoch(5)}, false},
+		{"as long", nil, 5, 1000, positionValid, Position{1000, epoch(5)}, false},
+		{"cut", nil, 5, 900, logDiverged, Position{900, epoch(5)}, false},
+		{"older, shorter, no history", nil, 4, 700, logDiverged, Position{700, epoch(4)}, true},
+		{"older, longer, no history", nil, 4, 1100, historyDiffers, Position{1000, epoch(5)}, true},
+		{"unknown", nil, -1, -1, epochUnknown, Position{}, false},
+		{"unknown end", nil, 5, -1, epochUnknown, Position{}, false},
+		{"gap 1", []epochEntry{{1, 0}, {4, 500}, {5, 650}}, 4, 700, logDiverged, Position{650, epoch(4)}, false},
+		{"gap 2", []epochEntry{{0, 0}, {5, 50}}, 3, 1200, needOlderEpoch, Position{50, epoch(0)}, false},
+		{"history that begins later", []epochEntry{{5, 980}}, 4, 990, logDiverged, Position{980, epoch(4)}, true},
+		{"history that begins above", []epochEntry{{5, 980}}, 4, 700, logDiverged, Position{700, epoch(4)}, true},
 	} {
 		h := history{c.consumed}
-		r, at, atMost := judge(Position{1000, epoch(5)}, true, &h, 5, 1000, c.end, c.epoch)
+		r, at, atMost := validatePosition(Position{1000, epoch(5)}, true, &h, 5, 1000, c.end, c.epoch)
 		if r != c.want || at != c.at || atMost != c.atMost {
 			t.Errorf("%s: %v %v %v", c.name, r, at, atMost)
 		}
 	}
 	var h history
-	if r, _, _ := judge(Position{1000, epoch(7)}, false, &h, 7, 1000, 1000, 5); r != stands {
+	if r, _, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 1000, 5); r != positionValid {
 		t.Errorf("an epoch that was looked up in an empty reign: %v", r)
 	}
-	if r, at, _ := judge(Position{1000, epoch(7)}, false, &h, 7, 1000, 950, 5); r != parts || at.Offset != 950 {
+	if r, at, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 950, 5); r != logDiverged || at.Offset != 950 {
 		t.Errorf("an epoch that was looked up, and a cut: %v %v", r, at)
 	}
 }
 
-// machineAt is a machine that fetches at a position of consumed records.
-func machineAt(t *tuning, leader leaderAndEpoch, pos Position) *machine {
+// machineAt returns a fetching machine that has consumed up to pos.
+func machineAt(t *machineConfig, leader leaderAndEpoch, pos Position) *machine {
 	if t.retryBackoff == 0 {
 		t.retryBackoff, t.retryBackoffMax, t.transientLimit = time.Millisecond, time.Second, 30*time.Second
 	}
 	m := newMachine(tp0, t)
-	m.learn(leader, [16]byte{1})
+	m.onMetadata(leader, [16]byte{1})
 	m.restore(pos, true)
 	m.state = fetching
 	return m
 }
 
-func TestAnswersThatComeTooLate(t *testing.T) {
-	// An answer about a position that was changed since is ignored, and so is a fetch made before a move, or of an older leader epoch.
+func TestStaleResponsesAreIgnored(t *testing.T) {
+	// Responses to requests sent before a position change or in an older leader epoch are ignored.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&tuning{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
+	m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
 	tag, ok := m.fetchable(now)
 	if !ok {
 		t.Fatal("not fetchable")
 	}
-	m.learn(leaderAndEpoch{2, epoch(6)}, [16]byte{1})
-	q, ok, _ := m.want(now)
-	if !ok || q.kind != askEpochEnd || q.node != 2 || q.current != epoch(6) || q.epoch != 5 {
+	m.onMetadata(leaderAndEpoch{2, epoch(6)}, [16]byte{1})
+	q, ok, _ := m.nextRequest(now)
+	if !ok || q.kind != kindEpochEnd || q.node != 2 || q.current != epoch(6) || q.epoch != 5 {
 		t.Fatalf("question %+v", q)
 	}
-	if use, eff := m.take(tag, fetched{code: codeOffsetOutOfRange}, now); use || m.lookup != nil || eff.refresh {
+	if use, eff := m.onFetch(tag, fetchResult{code: codeOffsetOutOfRange}, now); use || m.lookup != nil || eff.refresh {
 		t.Error("a fetch of the old leader was judged")
 	}
 	m.seek(Position{500, epoch(5)}, now)
-	if eff := m.reply(answer{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.pos.Offset != 500 {
+	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.pos.Offset != 500 {
 		t.Errorf("an answer about the old position moved it to %v", m.pos)
 	}
-	q, _, _ = m.want(now)
-	if eff := m.reply(answer{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.state != fetching {
+	q, _, _ = m.nextRequest(now)
+	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.state != fetching {
 		t.Errorf("state %v, events %v", m.state, eff.events)
 	}
 }
 
-func TestOlderMetadataIsNotAskedAbout(t *testing.T) {
-	// A position of a later epoch than the metadata's waits: an old leader would seem to have lost the epoch. Metadata that repeats itself is believed.
+func TestValidationWaitsForCurrentMetadata(t *testing.T) {
+	// A position whose epoch is newer than the metadata's is not validated until the metadata is updated or repeatedly
+	// confirmed.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&tuning{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(7)})
+	m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(7)})
 	m.check()
-	if _, ok, _ := m.want(now); ok || !m.outdated() {
+	if _, ok, _ := m.nextRequest(now); ok || !m.outdated() {
 		t.Fatal("the old leader is asked")
 	}
 	for range confirmations {
-		m.learn(leaderAndEpoch{1, epoch(5)}, [16]byte{1})
+		m.onMetadata(leaderAndEpoch{1, epoch(5)}, [16]byte{1})
 	}
-	if q, ok, _ := m.want(now); !ok || q.epoch != 7 {
+	if q, ok, _ := m.nextRequest(now); !ok || q.epoch != 7 {
 		t.Error("metadata that repeats itself is not believed")
 	}
 }
 
-func TestATransientRefusalIsAnErrorAfterAWhile(t *testing.T) {
-	// An offset within the log that the leader goes on refusing is an error after half a minute, and is never reset.
+func TestPersistentRejectionRaisesAnError(t *testing.T) {
+	// A valid offset that the leader keeps rejecting raises an error after 30 seconds and is never reset.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&tuning{policy: ResetLatest}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
+	m := machineAt(&machineConfig{policy: ResetLatest}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(5)})
 	for begun := now; ; {
 		tag, ok := m.fetchable(now)
 		if !ok {
 			now = now.Add(time.Second)
 			continue
 		}
-		m.take(tag, fetched{code: codeOffsetOutOfRange}, now)
+		m.onFetch(tag, fetchResult{code: codeOffsetOutOfRange}, now)
 		var raised error
 		for m.lookup != nil {
-			q, ok, _ := m.want(now)
+			q, ok, _ := m.nextRequest(now)
 			if !ok {
 				t.Fatal("nothing is asked")
 			}
 			end := int64(0)
-			if q.kind != askStart {
+			if q.kind != kindLogStart {
 				end = 2000
 			}
-			eff := m.reply(answer{number: q.number, offset: end, epoch: 5}, now)
+			eff := m.onResponse(offsetResponse{number: q.number, offset: end, epoch: 5}, now)
 			if len(eff.events) > 0 {
 				t.Fatalf("moved: %v", eff.events)
 			}
@@ -146,19 +147,19 @@ func TestATransientRefusalIsAnErrorAfterAWhile(t *testing.T) {
 	}
 }
 
-func TestATopicMadeAnewIsAnotherLog(t *testing.T) {
-	// A new topic id voids the position: it is reset by policy with the cause topic-recreated, or is an error.
+func TestRecreatedTopicInvalidatesPosition(t *testing.T) {
+	// A new topic ID invalidates the position, causing a topic-recreated reset or an error.
 	t.Parallel()
 	now := time.Now()
 	for _, policy := range []ResetPolicy{ResetEarliest, ResetNone} {
-		m := machineAt(&tuning{policy: policy}, leaderAndEpoch{1, epoch(0)}, Position{1000, epoch(0)})
-		if eff := m.learn(leaderAndEpoch{1, epoch(0)}, [16]byte{2}); !eff.discard {
+		m := machineAt(&machineConfig{policy: policy}, leaderAndEpoch{1, epoch(0)}, Position{1000, epoch(0)})
+		if eff := m.onMetadata(leaderAndEpoch{1, epoch(0)}, [16]byte{2}); !eff.discard {
 			t.Error("what was fetched of the old one is kept")
 		}
 		var events []ResetEvent
 		for _, offset := range []int64{0, 1200} {
-			q, _, _ := m.want(now)
-			events = m.reply(answer{number: q.number, offset: offset}, now).events
+			q, _, _ := m.nextRequest(now)
+			events = m.onResponse(offsetResponse{number: q.number, offset: offset}, now).events
 		}
 		if policy == ResetNone {
 			var cut *LogTruncationError
@@ -172,22 +173,23 @@ func TestATopicMadeAnewIsAnotherLog(t *testing.T) {
 }
 
 func TestADivergingFetchIsATruncation(t *testing.T) {
-	// A DivergingEpoch in an answer to a fetch is judged as the answer to a validation is; when there are records above the position that were fetched already, after those.
+	// A DivergingEpoch in a Fetch response is handled like a validation response, once the buffered records are
+	// consumed.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&tuning{lastEpoch: true}, leaderAndEpoch{1, epoch(6)}, Position{1000, epoch(5)})
+	m := machineAt(&machineConfig{lastEpoch: true}, leaderAndEpoch{1, epoch(6)}, Position{1000, epoch(5)})
 	tag, _ := m.fetchable(now)
 	if tag.last != epoch(5) {
 		t.Fatalf("tag %+v", tag)
 	}
-	_, eff := m.take(tag, fetched{diverging: Known(Position{900, epoch(5)})}, now)
+	_, eff := m.onFetch(tag, fetchResult{diverging: Known(Position{900, epoch(5)})}, now)
 	if len(eff.events) != 1 || m.pos != (Position{900, epoch(5)}) || m.state != fetching {
 		t.Errorf("events %v, position %v", eff.events, m.pos)
 	}
 	tag, _ = m.fetchable(now)
-	m.take(tag, fetched{records: true, next: Position{950, epoch(6)}}, now)
+	m.onFetch(tag, fetchResult{records: true, next: Position{950, epoch(6)}}, now)
 	tag, _ = m.fetchable(now)
-	if _, eff := m.take(tag, fetched{diverging: Known(Position{920, epoch(6)})}, now); len(eff.events) != 0 {
+	if _, eff := m.onFetch(tag, fetchResult{diverging: Known(Position{920, epoch(6)})}, now); len(eff.events) != 0 {
 		t.Errorf("moved while records were buffered: %v", eff.events)
 	}
 	if _, ok := m.fetchable(now); ok {
@@ -200,7 +202,7 @@ func TestADivergingFetchIsATruncation(t *testing.T) {
 }
 
 func TestHistoryIsAFollowersCache(t *testing.T) {
-	// A history that is consumed batch by batch, cut and gone on with answers as a list of every offset's epoch does.
+	// Under random appends and truncations, history agrees with a model that stores every offset's epoch.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		var h history
@@ -210,7 +212,7 @@ func TestHistoryIsAFollowersCache(t *testing.T) {
 		for range rapid.IntRange(1, 20).Draw(t, "steps") {
 			if end := base + int64(len(epochs)); rapid.IntRange(0, 3).Draw(t, "step") == 0 {
 				x := rapid.Int64Range(base, end).Draw(t, "cut")
-				h.cut(x)
+				h.truncate(x)
 				epochs = epochs[:x-base]
 				current++
 			} else {
@@ -247,59 +249,60 @@ func TestHistoryIsAFollowersCache(t *testing.T) {
 	})
 }
 
-// cutAgainst asks a leader's cache until a ruling, as a machine does.
-func cutAgainst(pos Position, h *history, leader *scriptedLog) (ruling, Position, bool) {
-	asked, limit := orMinus(pos.Epoch), pos.Offset
+// validateAgainst repeats validation against a leader's log until it has a final result.
+func validateAgainst(pos Position, h *history, leader *scriptedLog) (validation, Position, bool) {
+	asked, limit := toWire(pos.Epoch), pos.Offset
 	for {
 		e, x := leader.endOffsetFor(asked)
-		r, at, atMost := judge(pos, true, h, asked, limit, x, e)
-		if r != askBelow {
+		r, at, atMost := validatePosition(pos, true, h, asked, limit, x, e)
+		if r != needOlderEpoch {
 			return r, at, atMost
 		}
-		asked, limit = orMinus(at.Epoch), at.Offset
+		asked, limit = toWire(at.Epoch), at.Offset
 	}
 }
 
 func TestValidationFindsTheFirstOffsetThatDiffers(t *testing.T) {
-	// Against any leader's log that shares a prefix with what was consumed from offset 0 on, the ruling is the truth: the first offset that differs, or that none does.
+	// Given the full history, validation finds the exact divergence offset for any leader log, or confirms that there
+	// is none.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		grow := func(reigns []reign, end int64, epochs *int32, what string) ([]reign, int64) {
+		grow := func(entries []epochEntry, end int64, epochs *int32, what string) ([]epochEntry, int64) {
 			for range rapid.IntRange(0, 4).Draw(t, what) {
 				*epochs += rapid.Int32Range(1, 3).Draw(t, "skip")
-				reigns = append(reigns, reign{*epochs, end})
+				entries = append(entries, epochEntry{*epochs, end})
 				end += rapid.Int64Range(1, 20).Draw(t, "records")
 			}
-			return reigns, end
+			return entries, end
 		}
 		next := int32(-1)
 		shared, at := grow(nil, 0, &next, "shared")
-		// Epochs are never given twice: the two logs go on with odd and even ones.
+		// Epochs are unique, so one log continues with odd epochs and the other with even ones.
 		ours, theirs := next+1, next+1
 		own, end := shared, at
 		for range rapid.IntRange(1, 4).Draw(t, "ours") {
 			ours += 2
-			own = append(own[:len(own):len(own)], reign{ours, end})
+			own = append(own[:len(own):len(own)], epochEntry{ours, end})
 			end += rapid.Int64Range(1, 20).Draw(t, "records")
 		}
-		leader := &scriptedLog{reigns: shared, end: at}
+		leader := &scriptedLog{entries: shared, end: at}
 		theirs++
 		for range rapid.IntRange(1, 4).Draw(t, "theirs") {
 			theirs += 2
-			leader.reigns = append(leader.reigns[:len(leader.reigns):len(leader.reigns)], reign{theirs, leader.end})
+			leader.entries = append(leader.entries[:len(leader.entries):len(leader.entries)], epochEntry{theirs, leader.end})
 			leader.end += rapid.Int64Range(1, 20).Draw(t, "records")
 		}
-		leader.reigns = append(leader.reigns, reign{max(ours, theirs) + 1, leader.end}) // its own reign
+		leader.entries = append(leader.entries, epochEntry{max(ours, theirs) + 1, leader.end}) // current epoch
 		h := history{own}
-		r, place, atMost := cutAgainst(Position{end, Known(ours)}, &h, leader)
+		r, place, atMost := validateAgainst(Position{end, Known(ours)}, &h, leader)
 		if at == 0 {
-			if r == stands {
-				t.Fatalf("nothing is shared, and all stands: %v, %v", own, leader.reigns)
+			if r == positionValid {
+				t.Fatalf("nothing is shared, and all stands: %v, %v", own, leader.entries)
 			}
 			return
 		}
-		if r != parts || place.Offset != at || atMost {
-			t.Fatalf("%v at %v (at most: %v), want %d: ours %v, the leader's %v", r, place, atMost, at, own, leader.reigns)
+		if r != logDiverged || place.Offset != at || atMost {
+			t.Fatalf("%v at %v (at most: %v), want %d: ours %v, the leader's %v", r, place, atMost, at, own, leader.entries)
 		}
 	})
 }

@@ -7,52 +7,54 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// TimedPosition is the first record that is not older than some time.
+// TimedPosition is a result of [Consumer.OffsetsForTimes].
 type TimedPosition struct {
 	Position
-	Timestamp time.Time // of that record
+	Timestamp time.Time // timestamp of the record at Position
 }
 
-// BeginningOffsets is the log start of partitions, whoever reads them.
+// BeginningOffsets returns the log start offsets of the partitions, which need not be assigned. Retriable partition
+// errors, including an unknown topic, are retried until ctx ends; others are returned as a [PartitionError].
 func (c *Consumer) BeginningOffsets(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
-	return c.ends(ctx, askStart, -2, partitions)
+	return c.ends(ctx, kindLogStart, -2, partitions)
 }
 
-// EndOffsets is the end of partitions, whoever reads them: the high watermark, or the last stable offset with
-// ReadCommitted.
+// EndOffsets returns the high watermarks of the partitions, or their last stable offsets with [ReadCommitted]. The
+// partitions need not be assigned. Errors are as for [Consumer.BeginningOffsets].
 func (c *Consumer) EndOffsets(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
-	return c.ends(ctx, askEnd, -1, partitions)
+	return c.ends(ctx, kindLogEnd, -1, partitions)
 }
 
-func (c *Consumer) ends(ctx context.Context, kind askKind, timestamp int64, partitions []TopicPartition) (map[TopicPartition]Position, error) {
-	questions := map[TopicPartition]question{}
+func (c *Consumer) ends(ctx context.Context, kind requestKind, timestamp int64, partitions []TopicPartition) (map[TopicPartition]Position, error) {
+	requests := map[TopicPartition]offsetRequest{}
 	for _, tp := range partitions {
-		questions[tp] = question{kind: kind, timestamp: timestamp}
+		requests[tp] = offsetRequest{kind: kind, timestamp: timestamp}
 	}
-	answers, err := c.query(ctx, questions)
+	responses, err := c.query(ctx, requests)
 	if err != nil {
 		return nil, err
 	}
 	ends := map[TopicPartition]Position{}
-	for tp, a := range answers {
+	for tp, a := range responses {
 		ends[tp] = Position{a.offset, fromWire(a.epoch)}
 	}
 	return ends, nil
 }
 
-// OffsetsForTimes is where the first record of each partition is that is not older than a time. Partitions without such a
-// record are left out.
+// OffsetsForTimes returns, for each partition, the position of the first record whose timestamp is at or after the
+// given time, to millisecond precision. Partitions without such a record are omitted. Errors are as for
+// [Consumer.BeginningOffsets].
 func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition]time.Time) (map[TopicPartition]TimedPosition, error) {
-	questions := map[TopicPartition]question{}
+	requests := map[TopicPartition]offsetRequest{}
 	for tp, at := range times {
-		questions[tp] = question{kind: askTime, timestamp: max(0, at.UnixMilli())}
+		requests[tp] = offsetRequest{kind: kindTimestamp, timestamp: max(0, at.UnixMilli())}
 	}
-	answers, err := c.query(ctx, questions)
+	responses, err := c.query(ctx, requests)
 	if err != nil {
 		return nil, err
 	}
 	found := map[TopicPartition]TimedPosition{}
-	for tp, a := range answers {
+	for tp, a := range responses {
 		if a.offset >= 0 {
 			found[tp] = TimedPosition{Position{a.offset, fromWire(a.epoch)}, time.UnixMilli(a.timestamp)}
 		}
@@ -60,26 +62,26 @@ func (c *Consumer) OffsetsForTimes(ctx context.Context, times map[TopicPartition
 	return found, nil
 }
 
-// query asks leaders about partitions, and again while leaders move, until ctx ends.
-func (c *Consumer) query(ctx context.Context, questions map[TopicPartition]question) (map[TopicPartition]answer, error) {
-	done := map[TopicPartition]answer{}
+// query sends ListOffsets to the partitions' leaders, retrying retriable errors until ctx ends.
+func (c *Consumer) query(ctx context.Context, requests map[TopicPartition]offsetRequest) (map[TopicPartition]offsetResponse, error) {
+	done := map[TopicPartition]offsetResponse{}
 	var last error
 	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
-		byNode, err := c.leaders(ctx, questions)
+		byNode, err := c.leaders(ctx, requests)
 		if err != nil {
 			return nil, err
 		}
 		for node, batch := range byNode {
-			answers, err := c.askOffsets(ctx, node, batch)
+			responses, err := c.listOffsets(ctx, node, batch)
 			if err != nil {
 				last = err
 				continue
 			}
-			for tp, a := range answers {
+			for tp, a := range responses {
 				switch {
 				case a.code == codeNone:
 					done[tp] = a
-					delete(questions, tp)
+					delete(requests, tp)
 				case retriable(a.code):
 					last = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
 				default:
@@ -87,11 +89,11 @@ func (c *Consumer) query(ctx context.Context, questions map[TopicPartition]quest
 				}
 			}
 		}
-		if len(questions) == 0 {
+		if len(requests) == 0 {
 			return done, nil
 		}
 		if last == nil {
-			last = &PartitionError{TopicPartition: sortedKeys(questions)[0], Err: codeError(codeUnknownTopicOrPartition)}
+			last = &PartitionError{TopicPartition: sortedKeys(requests)[0], Err: codeError(codeUnknownTopicOrPartition)}
 		}
 		select {
 		case <-ctx.Done():
@@ -103,40 +105,41 @@ func (c *Consumer) query(ctx context.Context, questions map[TopicPartition]quest
 	}
 }
 
-// leaders finds who leads partitions, from fresh metadata.
-func (c *Consumer) leaders(ctx context.Context, questions map[TopicPartition]question) (map[int32][]asked, error) {
-	if len(questions) == 0 {
+// leaders refreshes metadata and groups the requests by leader. Partitions without a leader are omitted.
+func (c *Consumer) leaders(ctx context.Context, requests map[TopicPartition]offsetRequest) (map[int32][]pendingRequest, error) {
+	if len(requests) == 0 {
 		return nil, nil
 	}
 	var topics []string
-	for tp := range questions {
+	for tp := range requests {
 		topics = append(topics, tp.Topic)
 	}
 	if _, err := c.loadMetadata(ctx, topics, false); err != nil {
 		return nil, err
 	}
-	byNode := map[int32][]asked{}
+	byNode := map[int32][]pendingRequest{}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for tp, q := range questions {
+	for tp, q := range requests {
 		t := c.cluster.topics[tp.Topic]
 		if t == nil {
 			continue
 		}
 		if l, ok := t.partitions[tp.Partition]; ok && l.node >= 0 {
 			q.current = l.epoch
-			byNode[l.node] = append(byNode[l.node], asked{&partition{tp: tp}, q})
+			byNode[l.node] = append(byNode[l.node], pendingRequest{&partition{tp: tp}, q})
 		}
 	}
 	return byNode, nil
 }
 
-// Position is where a partition is: after the last record that a loop over a Fetch has taken. It waits while the position
-// is looked up or checked. The error is a NotAssignedError, one that Poll would return, or that of ctx.
+// Position returns the position of the next record to consume from a partition. It blocks while the position is being
+// looked up or validated. It fails with a [NotAssignedError], the error that stopped the partition, [ErrClosed] or the
+// error of ctx.
 func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, error) {
 	for {
 		c.mu.Lock()
-		c.settle()
+		c.advancePositions()
 		p := c.parts[tp]
 		var pos Position
 		var err error
@@ -161,19 +164,20 @@ func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, e
 	}
 }
 
-// Committed is what the group has committed. Partitions without a commit are left out.
+// Committed returns the group's committed positions, omitting partitions that have none. It fails with a [GroupError]
+// or a [PartitionError].
 func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
 	committed := map[TopicPartition]Position{}
 	if len(partitions) == 0 {
 		return committed, nil
 	}
 	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
-		answers, err := c.fetchCurrentCommits(ctx, partitions)
+		responses, err := c.fetchCurrentCommits(ctx, partitions)
 		if err != nil {
 			return nil, &GroupError{c.o.GroupID, "fetch offsets", err}
 		}
 		var again error
-		for tp, a := range answers {
+		for tp, a := range responses {
 			switch {
 			case retriable(a.code) || a.code == codeStaleMemberEpoch:
 				again = &PartitionError{TopicPartition: tp, Err: codeError(a.code)}
@@ -195,7 +199,7 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 }
 
 // fetchCurrentCommits fetches committed offsets under the topics' current IDs. Topics that do not exist are omitted.
-func (c *Consumer) fetchCurrentCommits(ctx context.Context, tps []TopicPartition) (map[TopicPartition]answer, error) {
+func (c *Consumer) fetchCurrentCommits(ctx context.Context, tps []TopicPartition) (map[TopicPartition]offsetResponse, error) {
 	resp, err := c.loadMetadata(ctx, topicsOf(tps), false)
 	if err != nil {
 		return nil, err
@@ -226,8 +230,9 @@ func topicsOf(partitions []TopicPartition) (topics []string) {
 	return topics
 }
 
-// Lag is how many offsets lie between the positions of partitions and the ends of their logs, which are asked for. A
-// position below the log start counts from there. There may be fewer records than offsets.
+// Lag returns the number of offsets between each position and the partition's current end, as returned by
+// [Consumer.EndOffsets]. The partitions must be assigned. Offsets below the log start are not counted. Because of
+// compaction and transaction markers, there may be fewer records than offsets.
 func (c *Consumer) Lag(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]int64, error) {
 	lags := map[TopicPartition]int64{}
 	starts, err := c.BeginningOffsets(ctx, partitions...)

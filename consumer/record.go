@@ -9,10 +9,10 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Header is one header of a record. Keys are UTF-8 by convention, which nobody checks.
+// Header is a record header (KIP-82). Keys are UTF-8 by convention, but are not validated.
 type Header struct {
 	Key   []byte
-	Value []byte // nil is null
+	Value []byte // nil for null
 }
 
 // Record is a consumed record. The program may keep and modify it, unless Options.ReuseRecords is set.
@@ -20,23 +20,23 @@ type Record struct {
 	Topic       string
 	Partition   int32
 	Offset      int64
-	LeaderEpoch Epoch     // of the leader that appended it
-	Timestamp   time.Time // of the producer, or of the append when the topic says so; zero: none
-	AppendTime  bool      // Timestamp is that of the append
-	Key         []byte    // nil is null
-	Value       []byte    // nil is null
+	LeaderEpoch Epoch     // epoch of the leader that appended the record
+	Timestamp   time.Time // zero if the record has none
+	AppendTime  bool      // Timestamp is LogAppendTime rather than CreateTime
+	Key         []byte    // nil for null
+	Value       []byte    // nil for null
 	Headers     []Header
 
 	topicID [16]byte
 }
 
-// TopicPartition is where the record is.
+// TopicPartition returns the record's partition.
 func (r *Record) TopicPartition() TopicPartition { return TopicPartition{r.Topic, r.Partition} }
 
-// Next is the position after the record.
+// Next returns the position after the record, which is the one to commit once the record is processed.
 func (r *Record) Next() Position { return Position{r.Offset + 1, r.LeaderEpoch} }
 
-// Header is the value of the last header with a key.
+// Header returns the value of the last header with the given key, and whether there is one.
 func (r *Record) Header(key string) (value []byte, ok bool) {
 	for i := len(r.Headers) - 1; i >= 0; i-- {
 		if string(r.Headers[i].Key) == key {
@@ -46,7 +46,7 @@ func (r *Record) Header(key string) (value []byte, ok bool) {
 	return nil, false
 }
 
-// Clone copies the record and what it points to.
+// Clone returns a deep copy of the record.
 func (r *Record) Clone() *Record {
 	clone := *r
 	clone.Key, clone.Value, clone.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), nil
@@ -101,8 +101,8 @@ func carve[T any](free *[]T, n, block int) []T {
 	return taken
 }
 
-// Fetch is what one Poll returned: whole batches, or parts of them. Positions follow the loops over its records: what
-// no loop takes comes again with the next Poll, which ends the Fetch.
+// Fetch holds the records returned by one Poll and is valid until the next. Positions advance as its iterators yield
+// records; the next Poll returns again any that were not yielded.
 type Fetch struct {
 	c     *Consumer
 	parts []*Batch
@@ -121,7 +121,7 @@ func (f *Fetch) Records() iter.Seq[*Record] {
 	}
 }
 
-// Batches walks the batches. Those of different partitions may be read by different goroutines at once.
+// Batches iterates over the batches. Batches of different partitions may be read concurrently.
 func (f *Fetch) Batches() iter.Seq[*Batch] {
 	return func(yield func(*Batch) bool) {
 		for _, b := range f.parts {
@@ -132,29 +132,29 @@ func (f *Fetch) Batches() iter.Seq[*Batch] {
 	}
 }
 
-// Batch is records of one partition that were appended together, or a part of them.
+// Batch is all or part of a record batch from one partition.
 type Batch struct {
 	c       *Consumer
 	p       *partition
-	void    *atomic.Bool // set when the partition was moved or given away
+	invalid *atomic.Bool // set when iterators must stop yielding
 	prev    *Batch       // the preceding batch of the partition in the Fetch that has records, or nil
 	topicID [16]byte
 	chunk
-	taken   atomic.Int64 // up to where a loop took it
-	settled int64        // up to where the position knows of it
+	taken   atomic.Int64 // offset after the last record yielded
+	settled int64        // offset up to which the position has advanced
 }
 
-// chunk is a batch, or a part of one, that follows another without a gap.
+// chunk is an offset range of a fetched batch. Consecutive chunks of a partition are contiguous.
 type chunk struct {
 	batch      record.Batch
 	epoch      int32
-	from, to   int64 // offsets; to is that after the batch also where its last records are gone
-	skip       bool  // no records for the program: control, or aborted
+	from, to   int64 // offsets [from, to), including those removed by compaction
+	skip       bool  // control, aborted or empty batch
 	generation uint64
 	version    uint64
 }
 
-// count is a bound of the records in the chunk.
+// count returns an upper bound on the number of records to deliver from the chunk.
 func (ch *chunk) count() int {
 	if ch.skip {
 		return 0
@@ -162,7 +162,7 @@ func (ch *chunk) count() int {
 	return int(min(int64(ch.batch.Count()), ch.to-max(ch.from, ch.batch.BaseOffset())))
 }
 
-// split takes as many offsets from the front as hold at most n records.
+// split divides the chunk so that front holds at most n records.
 func (ch *chunk) split(n int) (front, rest chunk) {
 	front, rest = *ch, *ch
 	at := max(ch.from, ch.batch.BaseOffset()) + int64(n)
@@ -170,13 +170,13 @@ func (ch *chunk) split(n int) (front, rest chunk) {
 	return front, rest
 }
 
-// TopicPartition is where the records are.
+// TopicPartition returns the batch's partition.
 func (b *Batch) TopicPartition() TopicPartition { return b.p.tp }
 
-// LeaderEpoch is that of the leader that appended them.
+// LeaderEpoch returns the epoch of the leader that appended the batch.
 func (b *Batch) LeaderEpoch() Epoch { return fromWire(b.epoch) }
 
-// Next is the position after the batch.
+// Next returns the position after the batch.
 func (b *Batch) Next() Position { return Position{b.to, fromWire(b.epoch)} }
 
 // Records iterates over the records not yet taken. It yields nothing while an earlier batch of the same partition has
@@ -190,7 +190,7 @@ func (b *Batch) Records() iter.Seq[*Record] {
 
 // each yields the records not yet taken, decoding them into r. It returns false if yield did.
 func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
-	if b.skip || b.void.Load() || b.prev != nil && b.prev.taken.Load() < b.prev.to {
+	if b.skip || b.invalid.Load() || b.prev != nil && b.prev.taken.Load() < b.prev.to {
 		return true
 	}
 	from := b.taken.Load()
@@ -211,7 +211,7 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 		if offset >= b.to {
 			break
 		}
-		if b.void.Load() {
+		if b.invalid.Load() {
 			return true
 		}
 		r.Offset, r.Key, r.Value = offset, raw.Key, raw.Value
@@ -235,17 +235,17 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 		from = b.taken.Load() // a nested loop may have taken more
 	}
 	if err := it.Err(); err != nil {
-		b.c.damaged(b, err)
+		b.c.onCorruption(b, err)
 		return true
 	}
-	if !b.void.Load() {
+	if !b.invalid.Load() {
 		b.taken.Store(b.to)
 	}
 	return true
 }
 
-// read cuts the bytes of a fetch into chunks that begin at an offset. Damage ends it: what was read before is right, and
-// at says where it lies.
+// read splits fetched bytes into chunks, starting at offset from. At a corrupt batch it returns the valid chunks before
+// it, the error, and its offset in at.
 func read(records []byte, from int64, aborted []abortedTransaction, committed, checkCRCs bool) (chunks []chunk, next int64, epoch int32, at int64, err error) {
 	next, epoch = from, -1
 	gone := map[int64]bool{}
@@ -281,5 +281,5 @@ func read(records []byte, from int64, aborted []abortedTransaction, committed, c
 	return chunks, next, epoch, 0, nil
 }
 
-// abortedTransaction is where an aborted transaction of a producer begins.
+// abortedTransaction holds the producer ID and first offset of an aborted transaction.
 type abortedTransaction struct{ producer, first int64 }

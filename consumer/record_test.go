@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// batchesOf makes n batches of records of 100 bytes with a header each.
+// batchesOf builds n batches of 100-byte records with one header each.
 func batchesOf(n, records int, codec record.Codec) (all []byte) {
 	value := make([]byte, 100)
 	for i := range n {
@@ -29,24 +29,24 @@ func batchesOf(n, records int, codec record.Codec) (all []byte) {
 	return all
 }
 
-// fetchOf is a Fetch of what a broker answered, as Poll makes it.
+// fetchOf wraps encoded batches in a Fetch, as Poll does.
 func fetchOf(b []byte) *Fetch {
 	c := &Consumer{}
-	p := &partition{tp: tp0, m: newMachine(tp0, &tuning{})}
+	p := &partition{tp: tp0, m: newMachine(tp0, &machineConfig{})}
 	f := &Fetch{c: c}
-	void := new(atomic.Bool)
+	invalid := new(atomic.Bool)
 	chunks, _, _, _, err := read(b, 0, nil, false, true)
 	if err != nil {
 		panic(err)
 	}
 	for _, ch := range chunks {
-		f.parts = append(f.parts, &Batch{c: c, p: p, void: void, chunk: ch})
+		f.parts = append(f.parts, &Batch{c: c, p: p, invalid: invalid, chunk: ch})
 	}
 	return f
 }
 
 func TestReusedRecordsCostNoAllocation(t *testing.T) {
-	// A walk over batches, plain and compressed, allocates nothing for a record: the count is the same for ten times as many.
+	// With ReuseRecords, allocations do not grow with the number of records, whether or not batches are compressed.
 	for _, codec := range []record.Codec{record.None, record.LZ4, record.Snappy} {
 		few, many := batchesOf(4, 100, codec), batchesOf(4, 1000, codec)
 		allocations := func(b []byte) float64 {
@@ -69,7 +69,7 @@ func TestReusedRecordsCostNoAllocation(t *testing.T) {
 }
 
 func TestRecordsAreWhatWasWritten(t *testing.T) {
-	// Offsets, epochs, times, keys, values and headers come as they were written; records are safe to keep.
+	// All record fields round-trip, and records are safe to keep.
 	t.Parallel()
 	var kept []*Record
 	for r := range fetchOf(batchesOf(2, 3, record.Zstd)).Records() {
@@ -117,7 +117,7 @@ func TestCommitByNameChecksTheTopicIDFirst(t *testing.T) {
 }
 
 func TestPollRecordsAreBounded(t *testing.T) {
-	// A batch is split by offsets, so that no part holds more records than asked, gaps included, and the parts together hold all.
+	// Splitting a batch respects the record limit and loses no records, even with offset gaps.
 	t.Parallel()
 	b := record.NewBuilder(record.BuilderOptions{BaseOffset: 100})
 	for _, delta := range []int32{0, 1, 2, 7, 8, 20, 21, 22, 23, 40} {
@@ -141,7 +141,7 @@ func TestPollRecordsAreBounded(t *testing.T) {
 			t.Fatalf("a part begins at %d, want %d", front.from, at)
 		}
 		at = front.to
-		part := &Batch{c: &Consumer{}, p: &partition{tp: tp0}, void: new(atomic.Bool), chunk: front}
+		part := &Batch{c: &Consumer{}, p: &partition{tp: tp0}, invalid: new(atomic.Bool), chunk: front}
 		part.taken.Store(front.from)
 		got := 0
 		for range part.Records() {
@@ -163,12 +163,12 @@ func TestPollRecordsAreBounded(t *testing.T) {
 	}
 }
 
-func TestDamageIsNamedAndPassedByNothing(t *testing.T) {
-	// A batch with a wrong checksum is an error that names its offset; what comes before it is read, and the position stays before it until a Seek.
+func TestCorruptBatchIsReportedAndNotSkipped(t *testing.T) {
+	// A CRC failure is reported with its offset after the preceding records, and blocks the partition until a Seek.
 	t.Parallel()
 	s := script(t, 1)
-	s.set(func() { s.logs[0].elect(1, 5, []reign{{5, 0}}, 300) })
-	s.answer[1] = s.damage(100)
+	s.set(func() { s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 300) })
+	s.override[1] = s.damage(100)
 	r := s.read(func(o *Options) { reset(o, ResetEarliest) })
 	if got := r.upTo(100); len(got) != 100 {
 		t.Errorf("%d records before the damage", len(got))
@@ -207,8 +207,8 @@ func BenchmarkRecords(b *testing.B) {
 	}
 }
 
-func TestWhatNobodyIsShownIsPassed(t *testing.T) {
-	// Markers, records of aborted transactions and batches that compaction has emptied are passed, with read_committed; nothing else is.
+func TestControlAbortedAndEmptyBatchesAreSkipped(t *testing.T) {
+	// read_committed skips exactly the markers, aborted batches and batches emptied by compaction.
 	t.Parallel()
 	data := func(at int64, id int64, empty bool) record.Batch {
 		o := record.BuilderOptions{}
@@ -234,7 +234,7 @@ func TestWhatNobodyIsShownIsPassed(t *testing.T) {
 	for name, c := range map[string]struct {
 		batches []record.Batch
 		aborted []abortedTransaction
-		want    string // shown or passed, by batch
+		want    string // delivered or skipped, per batch
 	}{
 		"a record":            {[]record.Batch{data(5, 0, false)}, nil, "s"},
 		"emptied":             {[]record.Batch{data(5, 0, true), data(6, 1, true)}, nil, "pp"},
@@ -269,9 +269,9 @@ func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
 	t.Helper()
 	s := script(t, 1)
 	s.set(func() {
-		s.logs[0].elect(1, 5, []reign{{5, 0}}, 300)
+		s.logs[0].elect(1, 5, []epochEntry{{5, 0}}, 300)
 		s.logs = append(s.logs, &scriptedLog{lso: -1, replica: -1})
-		s.logs[1].elect(1, 5, []reign{{5, 0}}, 0)
+		s.logs[1].elect(1, 5, []epochEntry{{5, 0}}, 0)
 	})
 	r := s.read(func(o *Options) { reset(o, ResetEarliest); o.MaxPartitionFetchBytes = 1 })
 	idle := TopicPartition{tp0.Topic, 1}
@@ -291,12 +291,12 @@ func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
 }
 
 func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
-	// While one partition's buffer is full an idle one is fetched once in FetchMaxWait, and that does not wait at the broker.
-	// Pausing the full one lets the other be fetched as ever.
+	// While one partition's buffer is full, an idle one is fetched once per FetchMaxWait with no broker-side wait.
+	// Pausing the full partition restores normal fetching.
 	t.Parallel()
 	s, r, idle := backlogged(t)
 	now, wait := time.Now(), r.o.FetchMaxWait
-	f := &fetcher{node: 1, answered: now}
+	f := &fetcher{node: 1, lastResponse: now}
 	r.Consumer.mu.Lock()
 	if req, _, pause := r.nextFetch(f, now); req != nil || pause != wait {
 		t.Errorf("right after a fetch: %+v, a pause of %v", req, pause)
@@ -307,15 +307,15 @@ func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
 	}
 	r.Consumer.mu.Unlock()
 	r.Pause(tp0)
-	s.set(func() { s.logs[1].elect(1, 5, []reign{{5, 0}}, 10) })
+	s.set(func() { s.logs[1].elect(1, 5, []epochEntry{{5, 0}}, 10) })
 	r.upTo(10)
 }
 
 func TestABackloggedPartitionDoesNotHoldUpAQuietOne(t *testing.T) {
-	// The program takes nothing of a full buffer. What comes to another partition of that broker is fetched all the same.
+	// A full buffer that is never consumed does not block other partitions on the same broker.
 	t.Parallel()
 	s, r, quiet := backlogged(t)
-	s.set(func() { s.logs[1].elect(1, 5, []reign{{5, 0}}, 1) })
+	s.set(func() { s.logs[1].elect(1, 5, []epochEntry{{5, 0}}, 1) })
 	eventually(t, "the quiet partition's record", func() bool {
 		r.Consumer.mu.Lock()
 		defer r.Consumer.mu.Unlock()

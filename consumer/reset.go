@@ -26,21 +26,22 @@ const (
 )
 
 var (
-	// ResetLatest goes on at the end: the high watermark, or the last stable offset with read_committed.
+	// ResetLatest resets to the high watermark, or to the last stable offset with ReadCommitted.
 	ResetLatest = ResetPolicy{kind: resetLatest}
-	// ResetEarliest goes on at the log start.
+	// ResetEarliest resets to the log start offset.
 	ResetEarliest = ResetPolicy{kind: resetEarliest}
-	// ResetNone makes it an error.
+	// ResetNone never resets. Poll returns a NoOffsetError, OffsetOutOfRangeError or LogTruncationError instead.
 	ResetNone = ResetPolicy{kind: resetNone}
-	// ResetNearest goes on at the end of the log that the position was beyond; without a position at the log start.
+	// ResetNearest resets to the log end if the position is beyond it, and otherwise to the log start.
 	ResetNearest = ResetPolicy{kind: resetNearest}
 )
 
-// ResetByDuration goes on at the first record that is not older than d (KIP-1106). While there is none, it is waited for:
-// going to the end instead would pass over records that come in between.
+// ResetByDuration returns a policy that resets to the first record no older than d (KIP-1106). d must not be negative.
+// If there is no such record, the consumer waits for one, since moving to the log end could skip records appended
+// meanwhile.
 func ResetByDuration(d time.Duration) ResetPolicy { return ResetPolicy{kind: resetByDuration, back: d} }
 
-// String is the policy as auto.offset.reset has it.
+// String returns the policy as a value of auto.offset.reset.
 func (p ResetPolicy) String() string {
 	switch p.kind {
 	case resetEarliest:
@@ -55,8 +56,8 @@ func (p ResetPolicy) String() string {
 	return "latest"
 }
 
-// ParseResetPolicy reads a value of auto.offset.reset: earliest, latest, none, nearest, or by_duration: and a duration
-// of ISO 8601 that is not negative, such as by_duration:P7D.
+// ParseResetPolicy parses a value of auto.offset.reset: earliest, latest, none, nearest, or "by_duration:" followed by
+// a non-negative ISO 8601 duration, such as by_duration:P7D.
 func ParseResetPolicy(text string) (ResetPolicy, error) {
 	for _, p := range []ResetPolicy{ResetEarliest, ResetLatest, ResetNone, ResetNearest} {
 		if text == p.String() {
@@ -81,9 +82,9 @@ func isoDuration(d time.Duration) string {
 	return "PT" + strconv.FormatFloat(d.Seconds(), 'f', -1, 64) + "S"
 }
 
-// parseISODuration reads days, hours, minutes and seconds, as Java's Duration does; a fraction only of seconds.
+// parseISODuration parses days, hours, minutes and seconds, like Java's Duration.parse. Only seconds may be fractional.
 func parseISODuration(text string) (time.Duration, error) {
-	bad := fmt.Errorf("%q is not a duration of ISO 8601 that is not negative, such as P7D or PT1H30M", text)
+	bad := fmt.Errorf("%q is not a non-negative ISO 8601 duration such as P7D or PT1H30M", text)
 	rest, ok := strings.CutPrefix(strings.ToUpper(text), "P")
 	if !ok {
 		return 0, bad
@@ -112,60 +113,61 @@ func parseISODuration(text string) (time.Duration, error) {
 	return time.Duration(total), nil
 }
 
-// Cause says why a position was moved, or could not be.
+// Cause is the reason for a [ResetEvent].
 type Cause string
 
 const (
-	// CauseNoCommit: the partition had no committed offset, or no group to commit in.
+	// CauseNoCommit means that the partition has no committed offset, or the consumer has no group.
 	CauseNoCommit Cause = "no-committed-offset"
-	// CauseBelowLogStart: retention or DeleteRecords took the records at the position.
+	// CauseBelowLogStart means that retention or DeleteRecords removed the records at the position.
 	CauseBelowLogStart Cause = "below-log-start"
-	// CauseAboveLogEnd: the position is beyond the log's end, and has no epoch by which to find out why.
+	// CauseAboveLogEnd means that the position is beyond the log end and has no epoch with which to detect truncation.
 	CauseAboveLogEnd Cause = "above-log-end"
-	// CauseTruncated: records below the position were cut, by an election that was not clean.
+	// CauseTruncated means that the log was truncated below the position, typically by an unclean leader election.
 	CauseTruncated Cause = "truncated"
-	// CauseTopicRecreated: the topic was deleted and made anew.
+	// CauseTopicRecreated means that the topic was deleted and recreated.
 	CauseTopicRecreated Cause = "topic-recreated"
-	// CauseHistoryDiffers: the log is long enough, but its history below the position is not the one that was consumed,
-	// and where they part is not known; or the leader epoch went back, so it cannot be verified. The position is kept.
+	// CauseHistoryDiffers means that the position is within the log, but the log diverges from the consumed records at
+	// an unknown offset, or cannot be validated because the leader epoch decreased. The position is kept.
 	CauseHistoryDiffers Cause = "history-differs"
-	// CauseNoRecordYet: there is no record as young as the policy's duration yet. It is waited for.
+	// CauseNoRecordYet means that ResetByDuration found no sufficiently recent record. The consumer waits for one.
 	CauseNoRecordYet Cause = "no-record-yet"
-	// CauseSeek: the program asked for it.
+	// CauseSeek means that the application called a Seek method.
 	CauseSeek Cause = "seek"
 )
 
-// ResetEvent is one move of a position, or the finding that one could not be made. Each is handed to OnReset, logged in
-// one line, and counted in Stats.
+// ResetEvent describes a position change other than by consuming records, or a reset that left the position unchanged.
+// Each event is passed to [Options.OnReset], logged, and counted in [Stats].
 type ResetEvent struct {
 	Time  time.Time
-	Group string // "" without one
+	Group string // empty without a group
 	TopicPartition
-	From   Optional[Position] // unknown: there was none
-	To     Optional[Position] // unknown: there is none yet
+	From   Optional[Position] // unknown if there was no position
+	To     Optional[Position] // unknown while waiting for a record
 	Cause  Cause
-	Policy ResetPolicy // the one in force; CauseTruncated goes by it only where Divergent is unknown
+	Policy ResetPolicy // not applied if Divergent is known
 
-	LogStart    Offset // where it was asked for
-	LogEnd      Offset // likewise: the high watermark, or the last stable offset with read_committed
-	Leader      int32  // node that answered, -1 when none was asked
+	LogStart    Offset // known only if it was looked up
+	LogEnd      Offset // high watermark or last stable offset, if it was looked up
+	Leader      int32  // broker ID of the leader, or -1 if unknown
 	LeaderEpoch Epoch
 
-	// Divergent is the first offset that differs from what was consumed; AtMost says that it may be lower.
+	// Divergent is the first offset at which the log differs from the consumed records. If AtMost is set, it is only an
+	// upper bound.
 	Divergent Offset
 	AtMost    bool
 
-	// Skipped is how many offsets were passed over unread, Repeated how many are read again or anew. There may be fewer
+	// Skipped and Repeated are the numbers of offsets by which the position moved forward and back. There may be fewer
 	// records than offsets.
 	Skipped, Repeated int64
 }
 
-// Moved says whether the position is another than before.
+// Moved reports whether the position changed.
 func (e ResetEvent) Moved() bool {
 	return e.To.known && (e.To != e.From || e.Cause == CauseTopicRecreated)
 }
 
-// String is the event in one line.
+// String returns a one-line description of the event.
 func (e ResetEvent) String() string {
 	from := "no position"
 	if p, ok := e.From.Get(); ok {

@@ -18,22 +18,22 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// patience is how long anything may take that ought to be quick, on a busy machine.
-const patience = 20 * time.Second
+// testTimeout bounds operations that should be quick, allowing for a busy machine.
+const testTimeout = 20 * time.Second
 
 // scriptedLog is one partition as its leader sees it.
 type scriptedLog struct {
 	leader         int32 // -1: none
 	epoch          int32
-	reigns         []reign
+	entries        []epochEntry
 	start, hw, end int64
 	lso            int64 // -1: the high watermark
 	stamp          func(offset int64) int64
-	replica        int32 // that the leader tells consumers to read from; -1: none
+	replica        int32 // preferred read replica, or -1
 }
 
 func (l *scriptedLog) endOffsetFor(q int32) (int32, int64) {
-	r := l.reigns
+	r := l.entries
 	switch n := len(r); {
 	case q == -1 || n == 0 || q > r[n-1].epoch:
 		return -1, -1
@@ -47,16 +47,16 @@ func (l *scriptedLog) endOffsetFor(q int32) (int32, int64) {
 }
 
 func (l *scriptedLog) epochOf(offset int64) int32 {
-	h := history{l.reigns}
-	return orMinus(h.epochBefore(offset + 1))
+	h := history{l.entries}
+	return toWire(h.epochBefore(offset + 1))
 }
 
-// elect makes a node the leader of a new epoch, with a log of its own.
-func (l *scriptedLog) elect(node, epoch int32, reigns []reign, end int64) {
-	l.leader, l.epoch, l.reigns, l.end, l.hw = node, epoch, reigns, end, end
+// elect makes a node the leader in a new epoch and replaces the log.
+func (l *scriptedLog) elect(node, epoch int32, entries []epochEntry, end int64) {
+	l.leader, l.epoch, l.entries, l.end, l.hw = node, epoch, entries, end, end
 }
 
-// batches are the records from an offset on, at most 100 to a batch and one batch for each epoch at a time.
+// batches encodes the records from offset on. Each batch has one epoch and at most 100 records.
 func (l *scriptedLog) batches(offset int64) []byte {
 	var all []byte
 	for n := 0; offset < l.hw && n < 5; n++ {
@@ -88,7 +88,7 @@ type scriptedCommit struct {
 	metadata string
 }
 
-// cluster answers as brokers do, from logs that the test changes, and by the test's own word where it wants to.
+// scriptedCluster is a set of fake brokers whose logs and responses the test controls.
 type scriptedCluster struct {
 	t     testing.TB
 	addrs []string
@@ -100,17 +100,17 @@ type scriptedCluster struct {
 	topic    string
 	logs     []*scriptedLog
 	commits  map[int32]scriptedCommit
-	answer   map[int16]func(node int32, req kmsg.Request) kmsg.Response // nil from it: the usual answer
+	override map[int16]func(node int32, req kmsg.Request) kmsg.Response // by API key; nil uses the default
 	max      map[int16]int16
 	seen     []string
 	metadata int
 	change   chan struct{} // closed at each change
 }
 
-// script starts brokers 1 to n, with one topic of one empty partition that 1 leads in epoch 5.
+// script starts brokers 1 to n with one empty partition, led by broker 1 in epoch 5.
 func script(t testing.TB, n int) *scriptedCluster {
 	t.Helper()
-	s := &scriptedCluster{t: t, topic: "t", id: [16]byte{1}, commits: map[int32]scriptedCommit{}, answer: map[int16]func(int32, kmsg.Request) kmsg.Response{}, max: map[int16]int16{}, change: make(chan struct{})}
+	s := &scriptedCluster{t: t, topic: "t", id: [16]byte{1}, commits: map[int32]scriptedCommit{}, override: map[int16]func(int32, kmsg.Request) kmsg.Response{}, max: map[int16]int16{}, change: make(chan struct{})}
 	s.logs = []*scriptedLog{{leader: 1, epoch: 5, lso: -1, replica: -1}}
 	for i := range n {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -134,7 +134,7 @@ func script(t testing.TB, n int) *scriptedCluster {
 	return s
 }
 
-// set changes the cluster, and ends the waits of fetches.
+// set modifies the cluster and wakes waiting fetches.
 func (s *scriptedCluster) set(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -198,7 +198,7 @@ func (s *scriptedCluster) converse(node int32, conn net.Conn) {
 
 func (s *scriptedCluster) reply(node int32, req kmsg.Request) kmsg.Response {
 	s.mu.Lock()
-	answer := s.answer[req.Key()]
+	answer := s.override[req.Key()]
 	s.mu.Unlock()
 	if answer != nil {
 		if resp := answer(node, req); resp != nil {
@@ -321,7 +321,7 @@ func (s *scriptedCluster) commit(r *kmsg.OffsetCommitRequest) kmsg.Response {
 	return resp
 }
 
-// check is what every broker looks at first.
+// check validates leadership and the request's current leader epoch, and returns an error code.
 func (l *scriptedLog) check(node, current int32, leader bool) int16 {
 	switch {
 	case current >= 0 && current < l.epoch:
@@ -451,7 +451,7 @@ func (s *scriptedCluster) note(format string, args ...any) {
 	s.seen = append(s.seen, fmt.Sprintf(format, args...))
 }
 
-// noted is the requests so far that begin with a word.
+// noted returns the logged requests that start with word.
 func (s *scriptedCluster) noted(word string) (found []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -463,19 +463,19 @@ func (s *scriptedCluster) noted(word string) (found []string) {
 	return found
 }
 
-// eventually waits for a condition that a change of the cluster's notes brings about.
+// eventually waits until done returns true.
 func eventually(t testing.TB, what string, done func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for !done() {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not in %v", what, patience)
+			t.Fatalf("%s: not in %v", what, testTimeout)
 		}
 		<-time.After(2 * time.Millisecond)
 	}
 }
 
-// reader is a consumer under test and what it was told.
+// reader is a consumer under test with its captured events and log.
 type reader struct {
 	*Consumer
 	t      testing.TB
@@ -508,7 +508,7 @@ func (s *scriptedCluster) read(change func(*Options)) *reader {
 	}
 	r.Consumer = c
 	s.t.Cleanup(func() {
-		ctx, cancel := contextWithPatience()
+		ctx, cancel := testContext()
 		defer cancel()
 		if err := c.Close(ctx); err != nil {
 			s.t.Error(err)
@@ -534,7 +534,7 @@ func (r *reader) logged() string {
 	return r.log.String()
 }
 
-// happened is the events so far.
+// happened returns the reset events so far.
 func (r *reader) happened() []ResetEvent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -544,7 +544,7 @@ func (r *reader) happened() []ResetEvent {
 // upTo reads to an offset and returns the values of the records.
 func (r *reader) upTo(offset int64) (values []string) {
 	r.t.Helper()
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	for record, err := range r.Records(ctx) {
 		if err != nil {
@@ -562,7 +562,7 @@ func (r *reader) upTo(offset int64) (values []string) {
 // fails polls until an error.
 func (r *reader) fails() error {
 	r.t.Helper()
-	ctx, cancel := contextWithPatience()
+	ctx, cancel := testContext()
 	defer cancel()
 	for {
 		f, err := r.Poll(ctx)
@@ -577,7 +577,7 @@ func (r *reader) fails() error {
 	}
 }
 
-// awaitEvent polls until there are n events.
+// awaitEvents polls until there are n events.
 func (r *reader) awaitEvents(n int) []ResetEvent {
 	r.t.Helper()
 	eventually(r.t, fmt.Sprintf("%d events", n), func() bool {
@@ -592,7 +592,7 @@ func (r *reader) awaitEvents(n int) []ResetEvent {
 	return r.happened()
 }
 
-// damage answers fetches with records in which the batch at an offset is damaged.
+// damage returns a Fetch handler that corrupts the batch at the given offset.
 func (s *scriptedCluster) damage(at int64) func(int32, kmsg.Request) kmsg.Response {
 	return func(node int32, req kmsg.Request) kmsg.Response {
 		resp := s.fetch(node, req.(*kmsg.FetchRequest)).(*kmsg.FetchResponse)

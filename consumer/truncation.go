@@ -2,28 +2,28 @@ package consumer
 
 import "fmt"
 
-// LogTruncationError says that records below the position of a partition were cut from its log, and that no reset
-// policy is set to go on by. The position stands where it was, and nothing more of the partition is read until a Seek;
-// SeekToNearest goes to where the histories part. It is also an [OffsetOutOfRangeError].
+// LogTruncationError reports that a partition's log was truncated below the position (KIP-320) and the reset policy is
+// [ResetNone]. The position is unchanged, and the partition is not read until the next seek; [Consumer.SeekToNearest]
+// resumes at the divergence point. errors.As also matches it as an [OffsetOutOfRangeError].
 type LogTruncationError struct {
 	TopicPartition
 	Position Position
-	// Divergent is the first offset that differs from what was consumed, with the epoch of the record before it. It is
-	// unknown when the leader knows nothing of the position's epoch or of any before it.
+	// Divergent is the first offset at which the log differs from the consumed records, with the epoch of the preceding
+	// record. It is unknown if the leader has no epoch at or below the position's.
 	Divergent Optional[Position]
-	// AtMost says that records below Divergent may differ too: nothing is known of what was consumed there.
+	// AtMost is set if Divergent is only an upper bound, because the consumer has no epoch history below it.
 	AtMost bool
-	// TopicRecreated says that the topic was deleted and made anew: all of the log is another.
+	// TopicRecreated is set if the topic was deleted and recreated.
 	TopicRecreated bool
-	LogStart       Offset // where known
+	LogStart       Offset // may be unknown
 	LogEnd         Offset
 }
 
-// Error names the partition, the position and where the histories part.
+// Error implements the error interface.
 func (e *LogTruncationError) Error() string {
 	text := fmt.Sprintf("consumer: %s was truncated below the position %v", e.TopicPartition, e.Position)
 	if e.TopicRecreated {
-		return fmt.Sprintf("consumer: the topic of %s was deleted and made anew; the position %v was in the old one", e.TopicPartition, e.Position)
+		return fmt.Sprintf("consumer: the topic of %s was deleted and recreated; position %v belongs to the old topic", e.TopicPartition, e.Position)
 	}
 	if at, ok := e.Divergent.Get(); ok {
 		text += fmt.Sprintf(": the log differs from offset %d on", at.Offset)
@@ -34,7 +34,7 @@ func (e *LogTruncationError) Error() string {
 	return text
 }
 
-// As makes a truncation an out-of-range error too.
+// As lets errors.As convert the error to an *OffsetOutOfRangeError.
 func (e *LogTruncationError) As(target any) bool {
 	out, ok := target.(**OffsetOutOfRangeError)
 	if ok {
@@ -43,53 +43,54 @@ func (e *LogTruncationError) As(target any) bool {
 	return ok
 }
 
-// ruling is what follows from a leader's answer about an epoch.
-type ruling int8
+// validation is the result of validating a position against the leader's epochs.
+type validation int8
 
 const (
-	stands     ruling = iota // no record below the position was cut
-	parts                    // the histories part at a known place
-	askBelow                 // ask about an older epoch before that is known
-	lost                     // the leader knows neither the epoch nor any before it
-	unfamiliar               // the leader's log is long enough, but its history is another
+	positionValid  validation = iota // no truncation below the position
+	logDiverged                      // the log diverges at a known offset
+	needOlderEpoch                   // an older epoch must be requested first
+	epochUnknown                     // the leader has no epoch at or below the requested one
+	historyDiffers                   // the position is within the log, but the epochs differ
 )
 
-// judge holds a leader's answer (epoch, end) about the asked epoch against the position and what was consumed, as a
-// follower does with its own log. limit is how far the histories may agree by the answers so far, at first the
-// position. known says that the position's epoch is that of a consumed batch, and not of a lookup. For parts and
-// askBelow the place is returned; for askBelow its epoch is the one to ask about. atMost says that the true place may
-// be lower.
-func judge(pos Position, known bool, h *history, asked int32, limit, end int64, epoch int32) (r ruling, at Position, atMost bool) {
+// validatePosition compares the leader's response (epoch, end) for requestedEpoch with the consumed history, as a
+// follower does with its own log. limit is the upper bound on the divergence offset from earlier responses, initially
+// the position. known is set if the position's epoch came from a consumed batch.
+//
+// For logDiverged, at is the divergence point, and atMost is set if it is only an upper bound. For needOlderEpoch, at
+// holds the new limit and the epoch to request.
+func validatePosition(pos Position, known bool, h *history, requestedEpoch int32, limit, end int64, epoch int32) (r validation, at Position, atMost bool) {
 	if epoch < 0 || end < 0 {
-		return lost, Position{}, false
+		return epochUnknown, Position{}, false
 	}
-	if epoch >= asked {
-		if place := min(limit, end); place < pos.Offset {
-			return parts, Position{place, Known(asked)}, false
+	if epoch >= requestedEpoch {
+		if offset := min(limit, end); offset < pos.Offset {
+			return logDiverged, Position{offset, Known(requestedEpoch)}, false
 		}
-		return stands, pos, false
+		return positionValid, pos, false
 	}
 	first, ok := h.first()
 	if ok && epoch >= first.epoch {
 		own, ownEnd := h.endOffsetFor(epoch, limit)
-		place := min(ownEnd, limit)
+		offset := min(ownEnd, limit)
 		if own < epoch {
-			return askBelow, Position{place, Known(own)}, false
+			return needOlderEpoch, Position{offset, Known(own)}, false
 		}
-		if place = min(place, end); place < pos.Offset {
-			return parts, Position{place, Known(epoch)}, false
+		if offset = min(offset, end); offset < pos.Offset {
+			return logDiverged, Position{offset, Known(epoch)}, false
 		}
-		return stands, pos, false
+		return positionValid, pos, false
 	}
-	place := min(limit, end)
+	offset := min(limit, end)
 	if ok {
-		place = min(place, first.start)
+		offset = min(offset, first.start)
 	}
 	switch {
-	case place < pos.Offset:
-		return parts, Position{place, Known(epoch)}, true
+	case offset < pos.Offset:
+		return logDiverged, Position{offset, Known(epoch)}, true
 	case known:
-		return unfamiliar, pos, true
+		return historyDiffers, pos, true
 	}
-	return stands, pos, false
+	return positionValid, pos, false
 }

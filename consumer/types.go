@@ -12,13 +12,13 @@ type Optional[T comparable] struct {
 	known bool
 }
 
-// Known is a value that is known.
+// Known returns an Optional that holds value.
 func Known[T comparable](value T) Optional[T] { return Optional[T]{value: value, known: true} }
 
-// Get is the value, and whether it is known.
+// Get returns the value and whether it is known.
 func (o Optional[T]) Get() (value T, known bool) { return o.value, o.known }
 
-// String is the value, or "unknown".
+// String returns the formatted value, or "unknown".
 func (o Optional[T]) String() string {
 	if !o.known {
 		return "unknown"
@@ -26,15 +26,15 @@ func (o Optional[T]) String() string {
 	return fmt.Sprint(o.value)
 }
 
-// orMinus is the value as the wire has it, -1 for unknown.
-func orMinus[T int32 | int64](o Optional[T]) T {
+// toWire returns the value, or -1 if it is unknown.
+func toWire[T int32 | int64](o Optional[T]) T {
 	if !o.known {
 		return -1
 	}
 	return o.value
 }
 
-// fromWire reads a value of which any negative one means unknown.
+// fromWire converts a protocol value, treating any negative one as unknown.
 func fromWire[T int32 | int64](v T) Optional[T] {
 	if v < 0 {
 		return Optional[T]{}
@@ -48,13 +48,13 @@ type Epoch = Optional[int32]
 // Offset is an offset that may be unknown.
 type Offset = Optional[int64]
 
-// TopicPartition names a partition.
+// TopicPartition identifies a partition by topic name and index.
 type TopicPartition struct {
 	Topic     string
 	Partition int32
 }
 
-// String is the topic, a dash and the partition.
+// String returns the partition in the form "orders-0".
 func (tp TopicPartition) String() string {
 	return tp.Topic + "-" + strconv.Itoa(int(tp.Partition))
 }
@@ -66,14 +66,14 @@ func compareTopicPartitions(a, b TopicPartition) int {
 	return cmp.Compare(a.Partition, b.Partition)
 }
 
-// Position is a place in a partition that can be checked.
+// Position is an offset in a partition, with the leader epoch needed to detect truncation below it (KIP-320).
 type Position struct {
-	Offset int64 // of the next record, >= 0
-	// Epoch is that of the last record before Offset. Unknown: the position cannot be checked.
+	Offset int64 // offset of the next record; not negative
+	// Epoch is the leader epoch of the last record before Offset. If it is unknown, the position cannot be validated.
 	Epoch Epoch
 }
 
-// String is the offset, and the epoch after an @ if it is known.
+// String returns "offset@epoch", or only the offset if the epoch is unknown.
 func (p Position) String() string {
 	if e, ok := p.Epoch.Get(); ok {
 		return fmt.Sprintf("%d@%d", p.Offset, e)

@@ -8,20 +8,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// errand is questions of one kind for one node, which go in one request.
-type errand struct {
-	kind askKind
-	node int32 // -1: the coordinator
+// requestKey groups the partition requests that are sent together: those of one kind for one broker.
+type requestKey struct {
+	kind requestKind
+	node int32 // -1 for the group coordinator
 }
 
-// asked is a question and whose it is.
-type asked struct {
+// pendingRequest pairs an offset request with its partition.
+type pendingRequest struct {
 	p *partition
-	q question
+	q offsetRequest
 }
 
-// ask is the loop in which the partitions' questions are asked, and metadata. It ends with the consumer's context.
-func (c *Consumer) ask() {
+// requestLoop sends the partitions' offset requests and refreshes metadata until the consumer is closed.
+func (c *Consumer) requestLoop() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -31,7 +31,7 @@ func (c *Consumer) ask() {
 		case <-c.wake:
 		case <-timer.C:
 		}
-		if next := c.errands(time.Now()); !next.IsZero() {
+		if next := c.sendDue(time.Now()); !next.IsZero() {
 			timer.Reset(time.Until(next))
 		} else {
 			timer.Stop()
@@ -39,8 +39,8 @@ func (c *Consumer) ask() {
 	}
 }
 
-// errands sends what there is to ask, and says when there will be more.
-func (c *Consumer) errands(now time.Time) (next time.Time) {
+// sendDue starts the requests that are due. It returns the time when the next one is due, or zero if none is scheduled.
+func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at := func(t time.Time) {
@@ -48,32 +48,32 @@ func (c *Consumer) errands(now time.Time) (next time.Time) {
 			next = t
 		}
 	}
-	batches := map[errand][]asked{}
-	for _, tp := range c.turn {
+	batches := map[requestKey][]pendingRequest{}
+	for _, tp := range c.order {
 		p := c.parts[tp]
 		if p.m.outdated() {
 			c.refreshing.wanted = true
 		}
 		if p.m.leader.node < 0 && !p.paused {
-			c.follow(p, effects{raise: p.m.unavailable(c.noLeaderCause(p), now)})
+			c.applyEffects(p, effects{raise: p.m.unavailable(c.noLeaderCause(p), now)})
 		}
-		q, ok, until := p.m.want(now)
+		q, ok, until := p.m.nextRequest(now)
 		at(until)
 		if !ok {
 			continue
 		}
-		e := errand{q.kind, q.node}
-		if q.kind == askCommitted {
+		e := requestKey{q.kind, q.node}
+		if q.kind == kindCommitted {
 			e.node = -1
 		}
-		batches[e] = append(batches[e], asked{p, q})
+		batches[e] = append(batches[e], pendingRequest{p, q})
 	}
-	for e, questions := range batches {
-		c.wg.Go(func() { c.run(e, questions) })
+	for e, requests := range batches {
+		c.wg.Go(func() { c.run(e, requests) })
 	}
 	if topics, all, wanted := c.wantedTopics(); wanted {
 		if due := c.refreshing.due(&c.o); !due.IsZero() && !due.After(now) {
-			c.refreshing.flying, c.refreshing.wanted = true, false
+			c.refreshing.inFlight, c.refreshing.wanted = true, false
 			c.wg.Go(func() { c.refresh(c.ctx, sortedSet(topics), all) })
 		} else {
 			at(due)
@@ -94,31 +94,31 @@ func (c *Consumer) wantedTopics() (topics []string, all, wanted bool) {
 	return topics, all, all || len(topics) > 0
 }
 
-// run asks questions of one kind at one node and takes the answers.
-func (c *Consumer) run(e errand, questions []asked) {
+// run sends one batch of offset requests and applies the responses to the partitions.
+func (c *Consumer) run(e requestKey, requests []pendingRequest) {
 	ctx, cancel := context.WithTimeout(c.ctx, c.o.RequestTimeout)
 	defer cancel()
-	var answers map[TopicPartition]answer
+	var responses map[TopicPartition]offsetResponse
 	var err error
 	switch e.kind {
-	case askCommitted:
-		answers, err = c.askCommitted(ctx, questions)
-	case askEpochEnd:
-		answers, err = c.askEpochs(ctx, e.node, questions)
+	case kindCommitted:
+		responses, err = c.requestCommitted(ctx, requests)
+	case kindEpochEnd:
+		responses, err = c.requestEpochEnds(ctx, e.node, requests)
 	default:
-		answers, err = c.askOffsets(ctx, e.node, questions)
+		responses, err = c.listOffsets(ctx, e.node, requests)
 	}
 	if c.ctx.Err() != nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.settle()
+	c.advancePositions()
 	now := time.Now()
-	for _, a := range questions {
-		reply, ok := answers[a.p.tp]
+	for _, a := range requests {
+		reply, ok := responses[a.p.tp]
 		if !ok && err == nil {
-			err = errNoAnswer
+			err = errMissingPartition
 		}
 		if !ok {
 			reply.err = err
@@ -128,23 +128,23 @@ func (c *Consumer) run(e errand, questions []asked) {
 		}
 		reply.number = a.q.number
 		looked := a.p.m.lookup
-		eff := a.p.m.reply(reply, now)
+		eff := a.p.m.onResponse(reply, now)
 		if looked != nil && a.p.m.lookup == nil && len(eff.events) == 0 && a.p.m.state == fetching {
 			c.stats.Transient++
 		}
-		c.follow(a.p, eff)
+		c.applyEffects(a.p, eff)
 	}
-	c.tick()
+	c.wakeAll()
 }
 
-// askOffsets asks a node for the ends of logs, or for offsets by time.
-func (c *Consumer) askOffsets(ctx context.Context, node int32, questions []asked) (map[TopicPartition]answer, error) {
+// listOffsets sends a ListOffsets request to a broker.
+func (c *Consumer) listOffsets(ctx context.Context, node int32, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
 	req.IsolationLevel = int8(c.o.Isolation)
 	req.TimeoutMillis = int32(c.o.RequestTimeout.Milliseconds())
 	topics := map[string]int{}
-	for _, a := range questions {
+	for _, a := range requests {
 		i, ok := topics[a.p.tp.Topic]
 		if !ok {
 			i = len(req.Topics)
@@ -154,42 +154,42 @@ func (c *Consumer) askOffsets(ctx context.Context, node int32, questions []asked
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.Timestamp = a.p.tp.Partition, orMinus(a.q.current), a.q.timestamp
+		p.Partition, p.CurrentLeaderEpoch, p.Timestamp = a.p.tp.Partition, toWire(a.q.current), a.q.timestamp
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	got, err := c.client.Broker(int(node)).Request(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	answers := map[TopicPartition]answer{}
+	responses := map[TopicPartition]offsetResponse{}
 	for _, t := range got.(*kmsg.ListOffsetsResponse).Topics {
 		for _, p := range t.Partitions {
-			answers[TopicPartition{t.Topic, p.Partition}] = answer{code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch, timestamp: p.Timestamp}
+			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{code: p.ErrorCode, offset: p.Offset, epoch: p.LeaderEpoch, timestamp: p.Timestamp}
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
 // epochsVersion is the first version of OffsetForLeaderEpoch that consumers may use.
 const epochsVersion = 3
 
-// askEpochs asks a node where epochs end.
-func (c *Consumer) askEpochs(ctx context.Context, node int32, questions []asked) (map[TopicPartition]answer, error) {
-	answers := map[TopicPartition]answer{}
+// requestEpochEnds sends an OffsetForLeaderEpoch request to a broker.
+func (c *Consumer) requestEpochEnds(ctx context.Context, node int32, requests []pendingRequest) (map[TopicPartition]offsetResponse, error) {
+	responses := map[TopicPartition]offsetResponse{}
 	version, err := c.epochVersionOf(ctx, node)
 	if err != nil {
 		return nil, err
 	}
 	if version < epochsVersion {
-		for _, a := range questions {
-			answers[a.p.tp] = answer{unsupported: true}
+		for _, a := range requests {
+			responses[a.p.tp] = offsetResponse{unsupported: true}
 		}
-		return answers, nil
+		return responses, nil
 	}
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	topics := map[string]int{}
-	for _, a := range questions {
+	for _, a := range requests {
 		i, ok := topics[a.p.tp.Topic]
 		if !ok {
 			i = len(req.Topics)
@@ -199,7 +199,7 @@ func (c *Consumer) askEpochs(ctx context.Context, node int32, questions []asked)
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = a.p.tp.Partition, orMinus(a.q.current), a.q.epoch
+		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = a.p.tp.Partition, toWire(a.q.current), a.q.epoch
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	got, err := c.client.Broker(int(node)).Request(ctx, req)
@@ -208,14 +208,14 @@ func (c *Consumer) askEpochs(ctx context.Context, node int32, questions []asked)
 	}
 	for _, t := range got.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, p := range t.Partitions {
-			answers[TopicPartition{t.Topic, p.Partition}] = answer{code: p.ErrorCode, offset: p.EndOffset, epoch: p.LeaderEpoch}
+			responses[TopicPartition{t.Topic, p.Partition}] = offsetResponse{code: p.ErrorCode, offset: p.EndOffset, epoch: p.LeaderEpoch}
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// epochVersionOf is a node's newest version of OffsetForLeaderEpoch, -1 when it has none. A node that was upgraded since
-// is known by the old one until a request to it fails.
+// epochVersionOf returns a broker's highest OffsetForLeaderEpoch version, or -1 if it lacks the API. The result is
+// cached until a fetch from that broker fails.
 func (c *Consumer) epochVersionOf(ctx context.Context, node int32) (int16, error) {
 	c.mu.Lock()
 	version, ok := c.versions[node]
