@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// BenchmarkOffsetCommit is one commit of one partition, replayed and committed.
+// BenchmarkOffsetCommit measures a single-partition commit, including replay.
 func BenchmarkOffsetCommit(b *testing.B) {
 	r := newRig(Config{})
 	req := &kmsg.OffsetCommitRequest{Version: 8, Group: "g", Generation: -1, RetentionTimeMillis: -1, Topics: []kmsg.OffsetCommitRequestTopic{{
@@ -22,7 +22,7 @@ func BenchmarkOffsetCommit(b *testing.B) {
 	}
 }
 
-// BenchmarkHeartbeat is one heartbeat in a group of so many members.
+// BenchmarkHeartbeat measures one heartbeat at several group sizes.
 func BenchmarkHeartbeat(b *testing.B) {
 	for _, members := range []int{10, 1000} {
 		b.Run(fmt.Sprint(members), func(b *testing.B) {
@@ -44,7 +44,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	}
 }
 
-// BenchmarkReplay is the loading of a log of commits.
+// BenchmarkReplay measures loading a log of offset commits.
 func BenchmarkReplay(b *testing.B) {
 	s := NewShard(Config{})
 	recs := make([]Record, 1000)
@@ -58,7 +58,7 @@ func BenchmarkReplay(b *testing.B) {
 	}
 }
 
-// BenchmarkManyGroups is one heartbeat interval of a shard with 50,000 consumer groups: a heartbeat of each, and the clocks.
+// BenchmarkManyGroups measures the heartbeats and timers of 50,000 consumer groups over one heartbeat interval.
 func BenchmarkManyGroups(b *testing.B) {
 	const groups = 50_000
 	r := newRig(Config{})

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// checkDealt demands that so many partitions are dealt out, each once.
-func checkDealt(t *rapid.T, sets []ownedSet, want int32) {
+// checkAssigned verifies that want partitions are assigned, each exactly once.
+func checkAssigned(t *rapid.T, sets []ownedSet, want int32) {
 	all, dealt := ownedSet{}, 0
 	for _, set := range sets {
 		for p := range set {
@@ -26,7 +26,8 @@ func checkDealt(t *rapid.T, sets []ownedSet, want int32) {
 }
 
 func TestC023_uniform(t *testing.T) {
-	// Through random joins and leaves sizes differ by at most one, no partition is given twice, and a member keeps all it had, or as much as its share.
+	// Under random joins and leaves, the uniform assignor keeps sizes within one, assigns no partition twice, and lets
+	// members keep their partitions up to their quota.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		T, U := idOf("T"), idOf("U")
@@ -39,7 +40,7 @@ func TestC023_uniform(t *testing.T) {
 				members = append(members, assignee{id: fmt.Sprint(i, "-", n), topics: [][16]byte{T, U}})
 			}
 			sets, total := assignUniform(members, partitions), partitions[T]+partitions[U]
-			checkDealt(t, sets, total)
+			checkAssigned(t, sets, total)
 			for i, set := range sets {
 				had, kept := ownershipOf(members[i].previous, 0), 0
 				for p := range had {
@@ -56,8 +57,8 @@ func TestC023_uniform(t *testing.T) {
 	})
 }
 
-// Whatever the racks: shares keep their sizes, no fewer partitions are near their member, range keeps topics together, and
-// the next target is the same.
+// Rack-aware assignment preserves sizes and range co-partitioning, never reduces rack locality, and is stable when
+// recomputed.
 func TestRacksDisturbNothingElse(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -83,7 +84,7 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 			return n
 		}
 		before, after := plain(), aligned()
-		checkDealt(t, after, 2*n)
+		checkAssigned(t, after, 2*n)
 		for i, set := range after {
 			list := listOf(set)
 			apart := assignor == assignorRange && list != nil && !slices.Equal(list[0].Partitions, list[1].Partitions)
@@ -98,7 +99,7 @@ func TestRacksDisturbNothingElse(t *testing.T) {
 	})
 }
 
-// Three members in three racks each get the partitions whose replica is in theirs, from either assignor.
+// Both assignors give each of three members the partitions that have a replica in its rack.
 func TestMembersGetPartitionsOfTheirRack(t *testing.T) {
 	t.Parallel()
 	records := []metadata.Record{&metadata.TopicRecord{Name: "T", TopicID: idOf("T")}}

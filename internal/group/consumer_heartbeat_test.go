@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// steps does steps of a conversation, and gives the last answer to a ConsumerGroupHeartbeat.
+// steps runs script steps and returns the last ConsumerGroupHeartbeat response.
 func (r *rig) steps(t *testing.T, lines ...string) (last *ConsumerHeartbeatReply) {
 	t.Helper()
-	r.told = func(_ string, response Response) { last, _ = response.(*ConsumerHeartbeatReply) }
+	r.onResponse = func(_ string, response Response) { last, _ = response.(*ConsumerHeartbeatReply) }
 	for _, line := range lines {
 		if _, err := r.step(parseStep(line)); err != nil {
 			t.Fatalf("%s: %v", line, err)
@@ -20,8 +20,8 @@ func (r *rig) steps(t *testing.T, lines ...string) (last *ConsumerHeartbeatReply
 	return last
 }
 
-// Members are told the group's interval, but for the one heartbeat that is to come just after a silent member is removed.
-func TestMembersAreCalledWhenASessionEnds(t *testing.T) {
+// The heartbeat interval is adjusted once so that members send a heartbeat just after another member's session expires.
+func TestHeartbeatFollowsSessionExpiry(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{ConsumerSettings: consumerConfig(step{})})
 	if got := r.steps(t, "topics T:2", "hb dead epoch=0 names=T", "hb m epoch=0 names=T", "at 39000", "hb m epoch=3"); got.Interval != 5*time.Second {
@@ -34,7 +34,7 @@ func TestMembersAreCalledWhenASessionEnds(t *testing.T) {
 	}
 }
 
-// A member in a state that a later version wrote is fenced, but a bad regular expression is named first.
+// An invalid regular expression is reported before a member in an unknown state is fenced.
 func TestBadRegexComesBeforeUnknownState(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{})
@@ -47,7 +47,7 @@ func TestBadRegexComesBeforeUnknownState(t *testing.T) {
 	}
 }
 
-// A regular expression that would compile to a huge program is refused, and a job that is cut off changes nothing.
+// A regular expression that compiles to a huge program is rejected, and a canceled resolution changes nothing.
 func TestRegularExpressionsAreBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{})
@@ -62,8 +62,8 @@ func TestRegularExpressionsAreBounded(t *testing.T) {
 	}
 }
 
-// Classes that take the parser seconds to fold are refused before it sees them.
-func TestWideRegexIsRefused(t *testing.T) {
+// Character classes that take seconds to case-fold are rejected before parsing.
+func TestWideRegexIsRejected(t *testing.T) {
 	t.Parallel()
 	for _, wide := range []string{"B-\U0001E942", `B-\x{1E942}`, `\pL`} {
 		if one, many := checkRegex("(?i)["+wide+"]"), checkRegex("(?i)["+strings.Repeat(wide, 2000)+"]"); one != nil || !errors.Is(many, errRegexTooLarge) {

@@ -13,16 +13,16 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// A randomMember is a client of the consumer protocol that mostly does as it should.
+// randomMember simulates a consumer-protocol client that occasionally misbehaves.
 type randomMember struct {
 	id       string
 	instance string
 	epoch    int32
-	owned    []TopicPartitions // what it works on
-	assigned []TopicPartitions // what it was told last
+	owned    []TopicPartitions // partitions being consumed
+	assigned []TopicPartitions // last assignment received
 	topics   []string
 	joined   bool
-	missed   bool // an answer: the next heartbeat says all
+	missed   bool // a response was lost; send a full heartbeat next
 }
 
 func (m *randomMember) heartbeat(r *rig, full bool) *ConsumerHeartbeatReply {
@@ -43,9 +43,9 @@ func (m *randomMember) heartbeat(r *rig, full bool) *ConsumerHeartbeatReply {
 		req.Topics = requestOf(m.owned)
 	}
 	var reply *ConsumerHeartbeatReply
-	r.told = func(_ string, response Response) { reply, _ = response.(*ConsumerHeartbeatReply) }
+	r.onResponse = func(_ string, response Response) { reply, _ = response.(*ConsumerHeartbeatReply) }
 	r.apply(r.s.ConsumerGroupHeartbeat(r.now, r.handle(m.id), RequestContext{}, req))
-	r.told = nil
+	r.onResponse = nil
 	return reply
 }
 
@@ -57,7 +57,7 @@ func requestOf(list []TopicPartitions) []kmsg.ConsumerGroupHeartbeatRequestTopic
 	return topics
 }
 
-// take does what an answer says.
+// take applies a heartbeat response.
 func (m *randomMember) take(reply *ConsumerHeartbeatReply) {
 	switch {
 	case reply == nil:
@@ -72,8 +72,8 @@ func (m *randomMember) take(reply *ConsumerHeartbeatReply) {
 	}
 }
 
-// workedOnByOne fails when two members that the group knows work on one partition.
-func workedOnByOne(t *testing.T, seed uint64, r *rig, members []*randomMember) {
+// checkSingleOwner fails if two current members consume the same partition.
+func checkSingleOwner(t *testing.T, seed uint64, r *rig, members []*randomMember) {
 	t.Helper()
 	workers := map[kafka.TopicIDPartition]string{}
 	g := r.s.replicated.consumers["g"]
@@ -90,9 +90,9 @@ func workedOnByOne(t *testing.T, seed uint64, r *rig, members []*randomMember) {
 	}
 }
 
-// TestC035_random_members: whatever members, brokers and topics do, no partition has two owners, no member's epoch is
-// above the target's and the target's not above the group's (the rig looks after every step); a revert at any offset is
-// the same as a fresh replay; and when all is quiet every partition is assigned, evenly where all subscribe alike.
+// TestC035_random_members: under random member, broker and topic changes, no partition has two owners and member epoch
+// <= target epoch <= group epoch. Reverting to any offset equals a fresh replay. Once changes stop, every partition is
+// assigned, evenly if subscriptions are equal.
 func TestC035_random_members(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(40) {
@@ -121,10 +121,10 @@ func TestC035_random_members(t *testing.T) {
 			switch n := rnd.IntN(100); {
 			case n < 70:
 				m.take(m.heartbeat(r, rnd.IntN(4) == 0))
-			case n < 76: // the answer is lost
+			case n < 76: // the response is lost
 				m.heartbeat(r, rnd.IntN(2) == 0)
 				m.missed = true
-			case n < 80: // a process begins anew
+			case n < 80: // the client restarts
 				if m.instance == "" {
 					m.id += "x"
 				}
@@ -150,7 +150,7 @@ func TestC035_random_members(t *testing.T) {
 				r.checkConsumers()
 			}
 			r.out.Reset()
-			workedOnByOne(t, seed, r, members)
+			checkSingleOwner(t, seed, r, members)
 		}
 		if r.hold {
 			r.hold = false

@@ -7,7 +7,7 @@ import (
 )
 
 func TestC033_records_of_consumer_groups_are_kafkas_bytes(t *testing.T) {
-	// Every record of a consumer group is written as Kafka writes it and read back the same; unknown tags are skipped.
+	// Every consumer group record encodes to Kafka's bytes and round-trips; unknown tags are skipped.
 	t.Parallel()
 	const g1, m1, id = " 00026731", " 00026731 00026d31", " 0102030405060708090a0b0c0d0e0f10 "
 	const member = "0000 00 00 0263 0a2f31302e302e302e31 02 076f7264657273 01 000493e0 00 "
@@ -47,7 +47,7 @@ func TestC033_records_of_consumer_groups_are_kafkas_bytes(t *testing.T) {
 }
 
 func TestC034_compacted_log_loads(t *testing.T) {
-	// A compacted log, in which only tombstones are left of a member, loads to the same group as the whole log.
+	// A compacted log that holds only tombstones for a member loads to the same state as the full log.
 	t.Parallel()
 	r := newRig(Config{ConsumerSettings: consumerConfig(step{})})
 	r.steps(t, "topics T:4", "hb gone epoch=0 names=T", "hb stays epoch=0 names=T", "hb gone epoch=-1", "hb stays epoch=3")

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// idOf is the id that a topic of these tests has: its name.
+// idOf derives a topic ID from a topic name.
 func idOf(name string) (id [16]byte) {
 	copy(id[:], name)
 	return id
@@ -22,7 +22,7 @@ func idOf(name string) (id [16]byte) {
 
 func topicName(id [16]byte) string { return strings.TrimRight(string(id[:]), "\x00") }
 
-// setTopics makes the metadata that of these topics: T:4 has four partitions.
+// setTopics replaces the topic metadata. "T:4" is topic T with four partitions.
 func (r *rig) setTopics(words []string) {
 	r.images++
 	d := metadata.NewDelta(metadata.EmptyImage())
@@ -45,14 +45,14 @@ func (r *rig) setTopics(words []string) {
 	r.s.SetImage(r.image)
 }
 
-// stepConsumer does the steps of consumer groups:
+// stepConsumer runs the script steps for consumer groups:
 //
-//	topics T:4 U:3                          these are the topics there are
+//	topics T:4 U:3                          set the topic metadata
 //	hb NAME id= epoch= [instance= names=T,U regex= owned=T:0,1 (or -) rebalance= assignor= rack= v=] (names=-: none)
-//	resolve                                 regular expressions that are asked for are resolved
+//	resolve                                 resolve pending regular expressions
 //	describe-consumer
-//	join-topics NAME id= topics=T,U [owned=T:0,1] [v=] [instance=]    a classic consumer joins, cooperative: what it owns it says
-//	sync-as NAME id= gen= [ID=T:0,1...]     and syncs, as the leader with what members get
+//	join-topics NAME id= topics=T,U [owned=T:0,1] [v=] [instance=]    join as a cooperative classic consumer
+//	sync-as NAME id= gen= [ID=T:0,1...]     sync; the leader passes assignments
 //	fetch-as NAME TOPIC-P... [id= epoch=]
 func (r *rig) stepConsumer(st step, group, name string) bool {
 	switch st.verb {
@@ -127,14 +127,14 @@ func (r *rig) stepConsumer(st step, group, name string) bool {
 		for _, t := range st.topics() {
 			req.Topics = append(req.Topics, FetchTopic{Topic: t.Topic, Partitions: []int32{t.Partitions[0].Partition}})
 		}
-		r.answer(r.handle(name), r.s.FetchCommitted(req))
+		r.respond(r.handle(name), r.s.FetchCommitted(req))
 	default:
 		return false
 	}
 	return true
 }
 
-// requestTopics reads T:0,1;U:2, and - for none.
+// requestTopics parses a partition list such as "T:0,1;U:2", or "-" for an empty one.
 func requestTopics(text string) []kmsg.ConsumerGroupHeartbeatRequestTopic {
 	topics := []kmsg.ConsumerGroupHeartbeatRequestTopic{}
 	if text == "-" {
@@ -161,7 +161,7 @@ func describedWords(topics []DescribedTopic) string {
 	return partitionWords(list)
 }
 
-// assignmentWords shows an assignment of the embedded protocol; others as they are.
+// assignmentWords formats a consumer protocol assignment. Other bytes are returned unchanged.
 func assignmentWords(b []byte) string {
 	named, _, ok := readAssignment(b)
 	if !ok || len(b) < 6 {
@@ -269,8 +269,7 @@ func describeConsumerReply(r *ConsumerHeartbeatReply) string {
 	return fmt.Sprintf("hb epoch=%d %s", r.Epoch, assignment)
 }
 
-// checkConsumers panics when an invariant of consumer groups does not hold (C-035): a partition has two owners, or a
-// member's epoch is above the target's, or the target's above the group's.
+// checkConsumers panics if a partition has two owners, or unless member epoch <= target epoch <= group epoch (C-035).
 func (r *rig) checkConsumers() {
 	for id, g := range r.s.replicated.consumers {
 		epoch, _ := g.groupEpoch()
@@ -302,7 +301,7 @@ func (r *rig) checkConsumers() {
 	}
 }
 
-// sets makes assignments comparable.
+// setWords formats assignments for comparison.
 func setWords(sets []ownedSet) []string {
 	var words []string
 	for _, set := range sets {
@@ -312,7 +311,8 @@ func setWords(sets []ownedSet) []string {
 }
 
 func TestC022_range(t *testing.T) {
-	// Members a, b, c, all on T with 4 partitions and U with 3: a gets T0, T1, U0, b T2, U1, c T3, U2; static members come first, by instance id.
+	// The range assignor splits T (4 partitions) and U (3) among three members as {T0, T1, U0}, {T2, U1} and {T3, U2}.
+	// Static members come first, ordered by instance ID.
 	t.Parallel()
 	T, U := idOf("T"), idOf("U")
 	partitions := map[[16]byte]int32{T: 4, U: 3}
@@ -331,7 +331,7 @@ func TestC022_range(t *testing.T) {
 	}
 }
 
-// consumerConfig are Kafka's settings, but for the pause between assignments: none unless the conversation sets one.
+// consumerConfig returns Kafka's defaults, except that the assignment interval is 0 unless the script sets it.
 func consumerConfig(st step) func(*metadata.Image, string) ConsumerSettings {
 	return func(*metadata.Image, string) ConsumerSettings {
 		return ConsumerSettings{
@@ -341,8 +341,8 @@ func consumerConfig(st step) func(*metadata.Image, string) ConsumerSettings {
 	}
 }
 
-func TestC025_regex_sees_what_its_client_may(t *testing.T) {
-	// Of the topics that match a regular expression only those count that the client may describe.
+func TestC025_regex_matches_only_authorized_topics(t *testing.T) {
+	// A regular expression matches only topics that the client is authorized to describe.
 	t.Parallel()
 	r := newRig(Config{})
 	r.setTopics([]string{"seen:1", "secret:1"})

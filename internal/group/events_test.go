@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// What a shard tells the ledger, step by step: each note must hold its words, and there must be no others.
+// Each step emits exactly the expected events.
 func TestNotes(t *testing.T) {
 	now, client := time.UnixMilli(0), RequestContext{ClientID: "app", ClientHost: "/10.0.0.1"}
 	s := NewShard(Config{NewUUID: func() string { return "1" }})

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// subscriptionBytes is an embedded consumer protocol subscription of version 1.
+// subscriptionBytes encodes a version 1 consumer protocol subscription.
 func subscriptionBytes(topics ...string) []byte {
 	b := kbin.AppendInt16(nil, 1)
 	b = kbin.AppendArrayLen(b, len(topics))
@@ -20,7 +20,7 @@ func subscriptionBytes(topics ...string) []byte {
 	return kbin.AppendArrayLen(b, 0)
 }
 
-// subscribedRig has one Stable consumer group g with member A-u1, subscribed to topic "subscribed".
+// subscribedRig returns a rig with a Stable group g whose member A-u1 subscribes to the topic "subscribed".
 func subscribedRig(config Config) *rig {
 	config.InitialRebalanceDelay = -1
 	r := newRig(config)
@@ -45,7 +45,7 @@ func (r *rig) run(t *testing.T, steps ...string) string {
 }
 
 func TestG048_topics_not_subscribed_expire(t *testing.T) {
-	// A Stable consumer group keeps the offsets of topics it is subscribed to; those of another topic expire.
+	// In a Stable group, only the offsets of unsubscribed topics expire.
 	t.Parallel()
 	r := subscribedRig(Config{OffsetsRetention: 100 * time.Second, RetentionCheckInterval: time.Second})
 	r.run(t, "commit A old-0=1 subscribed-0=2 id=A-u1 gen=1")
@@ -60,11 +60,12 @@ func TestG048_topics_not_subscribed_expire(t *testing.T) {
 }
 
 func TestG048_nothing_expires_in_a_rebalance_or_a_transaction(t *testing.T) {
-	// While the group rebalances its topics are not known, and an offset with an open transaction stays.
+	// Offsets do not expire during a rebalance, when the subscription is unknown, or while they are in an open
+	// transaction.
 	t.Parallel()
 	r := subscribedRig(Config{OffsetsRetention: 100 * time.Second, RetentionCheckInterval: time.Second})
 	r.run(t, "commit A old-0=1 old-1=1 id=A-u1 gen=1", "txn-commit P old-1=2 producer=4", "at 50000")
-	// A new member begins a rebalance that cannot end: A does not rejoin. The rebalance timeout is long.
+	// Start a rebalance that stays open, because A does not rejoin and the timeout is long.
 	r.run(t, "join B v=3 session=1800000 rebalance=1800000")
 	if out := r.run(t, "at 200000"); out != "" {
 		t.Fatalf("in a rebalance:\n%s", out)
@@ -76,8 +77,7 @@ func TestG048_nothing_expires_in_a_rebalance_or_a_transaction(t *testing.T) {
 }
 
 func TestG053_offset_delete_of_a_subscribed_topic(t *testing.T) {
-	// Offsets of a topic that a consumer group is subscribed to are refused, those of another are removed,
-	// pending ones too.
+	// OffsetDelete rejects subscribed topics and removes other offsets, including pending ones.
 	t.Parallel()
 	r := subscribedRig(Config{})
 	out := r.run(t, "commit A subscribed-0=1 u-0=1 id=A-u1 gen=1", "txn-commit P u-1=2 producer=4",
@@ -97,7 +97,7 @@ func TestG053_offset_delete_of_a_subscribed_topic(t *testing.T) {
 }
 
 func TestSubscribedTopicsOfEveryVersion(t *testing.T) {
-	// The topics are read of any version, and bytes that are no subscription are said to be none.
+	// Subscriptions of every version are parsed, and malformed ones are detected.
 	t.Parallel()
 	v1 := subscriptionBytes("a", "b")
 	v9 := append(kbin.AppendInt16(nil, 9), v1[2:]...)

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// checkHeld panics when what the shard says to hold is not what it holds; every step of every rig is followed by it.
+// checkHeld panics if the shard's memory accounting differs from a recount. It runs after every step.
 func (r *rig) checkHeld() {
 	want := int64(0)
 	for _, g := range r.s.soft.groups {
@@ -52,13 +52,13 @@ func tableBytes[V any](t *shard.Table[string, V], size func(string, V) int64) in
 	return n
 }
 
-// When the memory for groups is used up, new members and offsets are refused, what is there goes on, and what is let
-// go of makes room again.
+// At the memory limit, new members and offsets are rejected, existing ones keep working, and released memory is
+// reusable.
 func TestMemoryOfGroupsIsBounded(t *testing.T) {
 	t.Parallel()
 	r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: 20_000}})
 	answers := map[string]Response{}
-	r.told = func(name string, response Response) { answers[name] = response }
+	r.onResponse = func(name string, response Response) { answers[name] = response }
 	join := func(name, group string, size int) error {
 		req := joinRequest(group, "", "", 10000, 10000, "range")
 		req.Version, req.Protocols[0].Metadata = 3, bytes.Repeat([]byte{1}, size)
@@ -107,7 +107,7 @@ func TestMemoryOfGroupsIsBounded(t *testing.T) {
 	}
 }
 
-// Each way of growing a group's state is counted and ends at the bound.
+// Every way of growing a group's state counts against the memory limit.
 func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 	t.Parallel()
 	const size, bound = 4000, 100_000
@@ -140,7 +140,7 @@ func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 	} {
 		r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: bound}})
 		rejected := false
-		r.told = func(_ string, response Response) {
+		r.onResponse = func(_ string, response Response) {
 			switch reply := response.(type) {
 			case *JoinReply:
 				rejected = reply.Err == ErrGroupMaxSizeReached

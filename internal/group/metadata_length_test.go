@@ -6,7 +6,7 @@ import (
 )
 
 func TestG045_length_of_metadata(t *testing.T) {
-	// The length of metadata counts as Java counts a string: one for each character, and two for one beyond the basic plane.
+	// Offset metadata length is counted in UTF-16 code units, as in Java.
 	t.Parallel()
 	for _, c := range []struct {
 		text string

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// drawRecord draws one log entry over few enough groups, partitions and producers that they meet.
+// drawRecord generates a log entry from a key space small enough to cause collisions.
 func drawRecord(t *rapid.T) rigRecord {
 	group := rapid.SampledFrom([]string{"g", "h"}).Draw(t, "group")
 	producerID := rapid.SampledFrom([]int64{-1, -1, 1, 2}).Draw(t, "producer")
@@ -40,9 +40,8 @@ func shardOf(log []rigRecord, hw int) *Shard {
 }
 
 func TestRevertIsReplayOfThePrefix(t *testing.T) {
-	// At every offset, replaying a whole log and reverting to that offset leaves exactly what replaying the log
-	// up to there does: newest state, committed state and what is pending, with nothing left over. The same
-	// holds when other records then follow.
+	// Replaying a log and reverting to any offset gives the same latest, committed and pending state as replaying only
+	// that prefix, even when more records follow.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		log := rapid.SliceOfN(rapid.Custom(drawRecord), 0, 25).Draw(t, "log")
@@ -71,7 +70,7 @@ func TestRevertIsReplayOfThePrefix(t *testing.T) {
 }
 
 func TestCommittedStateIsReplayOfTheCommittedPrefix(t *testing.T) {
-	// What reads see is what the log up to the high watermark says, however the high watermark got there.
+	// Reads see exactly the log below the high watermark, regardless of the steps in which it advanced.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		log := rapid.SliceOfN(rapid.Custom(drawRecord), 0, 25).Draw(t, "log")
@@ -92,7 +91,7 @@ func TestCommittedStateIsReplayOfTheCommittedPrefix(t *testing.T) {
 	})
 }
 
-// check demands the invariants of every classic group.
+// check verifies the invariants of every classic group.
 func (s *Shard) check(generations map[string]int32) error {
 	for id, g := range s.soft.groups {
 		fail := func(format string, args ...any) error {
@@ -158,9 +157,8 @@ func (s *Shard) check(generations map[string]int32) error {
 }
 
 func TestRandomRequestsKeepTheInvariants(t *testing.T) {
-	// Whatever members, strangers and failures of the log do: generations never fall, there is one leader and it
-	// is a member, parked requests are of their state, every clock that must run runs, and no request is
-	// answered twice.
+	// Under random requests and log failures, generations never decrease, the leader is a member, waiting requests
+	// match the group state, required timers run, and no request gets two responses.
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		r := newRig(Config{MaxSize: rapid.SampledFrom([]int{0, 2}).Draw(t, "max")})
@@ -213,7 +211,7 @@ func TestRandomRequestsKeepTheInvariants(t *testing.T) {
 				t.Fatalf("after %v: %v\n%s", st, err, r.out.String())
 			}
 			if _, ok := r.s.soft.groups["g"]; !ok {
-				delete(generations, "g") // expired or never durable: it begins anew
+				delete(generations, "g") // expired or never persisted, so generations restart
 			}
 		}
 	})

@@ -25,7 +25,7 @@ var topicID = [16]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 
 const exampleTime = 1700000000000
 
-// exampleGroup is the group of the examples, as a value of version v holds it.
+// exampleGroup returns the example group with the fields that value version v supports.
 func exampleGroup(v int16, instanceID *string) *GroupMetadataValue {
 	g := &GroupMetadataValue{
 		ProtocolType: "consumer", Generation: 3, Protocol: ptr("range"), Leader: ptr("m1"), CurrentStateTimestamp: exampleTime,
@@ -44,8 +44,8 @@ func exampleGroup(v int16, instanceID *string) *GroupMetadataValue {
 }
 
 func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
-	// Every record of a classic group is decoded from and encoded to the bytes that Kafka writes; what older
-	// versions do not hold has its default.
+	// Classic group records decode from and encode to Kafka's bytes; fields missing from older versions get their
+	// defaults.
 	t.Parallel()
 	const head = "0008636f6e73756d6572 00000003 000572616e6765 00026d31"
 	for _, c := range []struct {
@@ -88,8 +88,8 @@ func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
 }
 
 func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
-	// Every version of a committed offset is decoded from Kafka's bytes, and each is written in the oldest
-	// version that holds it.
+	// Offset records of every version decode from Kafka's bytes and are written in the oldest version that can
+	// represent them.
 	t.Parallel()
 	value := func(epoch int32, metadata string, expires int64, id [16]byte) *OffsetCommitValue {
 		return &OffsetCommitValue{Offset: 1000, LeaderEpoch: epoch, Metadata: metadata, CommitTimestamp: exampleTime, ExpireTimestamp: expires, TopicID: id}
@@ -133,8 +133,8 @@ func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
 	}
 }
 
-func TestG059_tombstones_and_strangers(t *testing.T) {
-	// A null value is a tombstone; an unknown record type is told from a record that cannot be read.
+func TestG059_tombstones_and_unknown_types(t *testing.T) {
+	// A null value is a tombstone, and an unknown record type is distinguished from a corrupt record.
 	t.Parallel()
 	rec, err := DecodeRecord(unhex(t, "0002 0002 6731"), nil)
 	if g, ok := rec.(*GroupMetadataRecord); err != nil || !ok || g.Value != nil {
@@ -169,7 +169,7 @@ func TestG059_tombstones_and_strangers(t *testing.T) {
 }
 
 func TestB151_a_very_large_group_loads(t *testing.T) {
-	// A group of 500 members with 20 KB of subscription each is one record of 10 MB, and it is read.
+	// A 10 MB record for a group of 500 members with 20 KB subscriptions can be loaded.
 	t.Parallel()
 	v := exampleGroup(3, nil)
 	member := v.Members[0]
@@ -188,12 +188,12 @@ func TestB151_a_very_large_group_loads(t *testing.T) {
 	}
 }
 
-// FuzzDecodeRecord: bytes of a foreign log never panic; what is read and written again reads the same.
+// FuzzDecodeRecord checks that decoding never panics and that decoded records round-trip.
 func FuzzDecodeRecord(f *testing.F) {
 	f.Add(unhex(f, "0002 0002 6731"), unhex(f, "0004 09636f6e73756d6572 00000003 0672616e6765 036d31 0000018bcfe56800 02 036d31 00 0263 0a2f31302e302e302e31 000493e0 0000afc8 02aa 03bbcc 00 00"))
 	f.Add(unhex(f, "0001 0002 6731 0006 6f7264657273 00000003"), unhex(f, "0004 00000000000003e8 00000005 02 6d 0000018bcfe56800 01 00 10 0102030405060708090a0b0c0d0e0f10"))
 	f.Add([]byte{0, 2}, []byte{})
-	// Of every type, with keys of one and of two strings, values whose lists and strings are all empty, of one, or null.
+	// Seed every record type, with one- and two-string keys and with empty, single-element and null fields.
 	for typ := range byte(17) {
 		for _, key := range []string{"0001 67", "0001 67 0001 6d"} {
 			for _, value := range [][]byte{bytes.Repeat([]byte{1}, 96), bytes.Repeat([]byte{2}, 192), make([]byte, 32)} {
@@ -222,7 +222,7 @@ func FuzzDecodeRecord(f *testing.F) {
 			t.Fatalf("%+v: %v, %v", rec, err, err2)
 		}
 		if o, ok := rec.(*OffsetCommitRecord); ok && o.Value != nil && (o.Value.ExpireTimestamp >= 0 || o.Value.ExpireTimestamp < -1) {
-			return // a version that holds less is written
+			return // re-encoded in a version with fewer fields
 		}
 		if _, retired := rec.(*ConsumerPartitionsRecord); retired {
 			return // only its tombstone is ever written

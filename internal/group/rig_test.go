@@ -14,30 +14,30 @@ import (
 	"github.com/stelelog/stele/internal/shard"
 )
 
-// A rig is a runtime for one shard, in memory and in virtual time: it appends, replays, moves the high
-// watermark, lets timers fire, and writes down what happens in the protocol's words.
+// rig runs one shard in memory with virtual time. It appends and replays records, advances the high watermark, fires
+// timers and records a transcript.
 type rig struct {
-	config  Config
-	s       *Shard
-	start   time.Time
-	now     time.Time
-	log     []rigRecord
-	hw      int
-	hold    bool // the high watermark stays where it is
-	waiting []rigWrite
-	names   map[ReplyTo]string
-	uuids   int
-	out     strings.Builder
-	told    func(name string, response Response) // of each answer; may be nil
-	image   *metadata.Image
-	images  int64
-	jobs    []func(context.Context) any // asked for and not done yet
+	config     Config
+	s          *Shard
+	start      time.Time
+	now        time.Time
+	log        []rigRecord
+	hw         int
+	hold       bool // do not advance the high watermark
+	waiting    []rigWrite
+	names      map[ReplyTo]string
+	uuids      int
+	out        strings.Builder
+	onResponse func(name string, response Response) // called for each response; may be nil
+	image      *metadata.Image
+	images     int64
+	jobs       []func(context.Context) any // pending background jobs
 }
 
 type rigRecord struct {
 	producerID int64
 	rec        Record
-	end        bool // a marker: no record
+	end        bool // a transaction marker
 	commit     bool
 }
 
@@ -58,7 +58,7 @@ func newRig(config Config) *rig {
 	return r
 }
 
-// load makes a shard from the log.
+// load rebuilds the shard from the log.
 func (r *rig) load() {
 	if r.s != nil {
 		r.s.Release()
@@ -89,7 +89,7 @@ func (r *rig) printf(format string, args ...any) {
 	r.out.WriteByte('\n')
 }
 
-// apply does what effects say. Every record goes through its bytes.
+// apply carries out effects, encoding and decoding every record on the way.
 func (r *rig) apply(fx Effects) {
 	w := rigWrite{base: len(r.log), write: fx.Write}
 	for _, rec := range fx.Records {
@@ -115,7 +115,7 @@ func (r *rig) apply(fx Effects) {
 			w.replies = append(w.replies, reply)
 			continue
 		}
-		r.answer(reply.To, reply.Response)
+		r.respond(reply.To, reply.Response)
 	}
 	r.waiting = append(r.waiting, w)
 	if !r.hold {
@@ -139,7 +139,7 @@ func (r *rig) release() {
 	r.waiting = nil
 	for _, w := range done {
 		for _, reply := range w.replies {
-			r.answer(reply.To, reply.Response)
+			r.respond(reply.To, reply.Response)
 		}
 		if w.write != 0 {
 			r.apply(r.s.Finish(r.now, w.write, nil))
@@ -147,7 +147,7 @@ func (r *rig) release() {
 	}
 }
 
-// fail loses everything above the high watermark.
+// fail reverts all writes above the high watermark.
 func (r *rig) fail(err error) {
 	r.log = r.log[:r.hw]
 	r.s.Revert(int64(r.hw))
@@ -156,7 +156,7 @@ func (r *rig) fail(err error) {
 	r.printf("append failed: %v", err)
 	for _, w := range failed {
 		for _, reply := range w.replies {
-			r.answer(reply.To, reply.Response.Failed(err))
+			r.respond(reply.To, reply.Response.Failed(err))
 		}
 		if w.write != 0 {
 			r.apply(r.s.Finish(r.now, w.write, err))
@@ -164,7 +164,7 @@ func (r *rig) fail(err error) {
 	}
 }
 
-// advance lets time pass, timer by timer.
+// advance moves virtual time forward, firing timers in order.
 func (r *rig) advance(to time.Time) {
 	for {
 		at, ok := r.s.NextDeadline()
@@ -187,9 +187,9 @@ func (r *rig) handle(name string) ReplyTo {
 	return to
 }
 
-func (r *rig) answer(to ReplyTo, response Response) {
-	if r.told != nil {
-		r.told(r.names[to], response)
+func (r *rig) respond(to ReplyTo, response Response) {
+	if r.onResponse != nil {
+		r.onResponse(r.names[to], response)
 	}
 	name, ok := r.names[to]
 	if !ok || strings.HasPrefix(name, "answered ") {
@@ -315,7 +315,7 @@ func describeResults(topics []CommittedTopic) string {
 	return s
 }
 
-// dump writes a shard's replicated state, newest and committed, as text to compare.
+// dump formats a shard's latest and committed state for comparison.
 func (s *Shard) dump() string {
 	var lines []string
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }

@@ -12,20 +12,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Difference is one difference between Apache Kafka and Stele that was looked at and accepted.
+// Difference is a reviewed and accepted difference between Apache Kafka and Stele.
 type Difference struct {
 	ID     string
 	What   string // Kafka's behaviour and Stele's
 	Reason string
-	// Rare says that some runs do not see it, as it takes a request that few seeds make; the others must.
+	// Rare is set if only some seeds trigger the difference. All others must occur in every full run.
 	Rare bool
-	// Matches says that a finding is this difference and nothing else.
+	// Matches reports whether this difference fully explains a finding.
 	Matches func(f Finding) bool
 }
 
-// Accepted is the whole list. docs/compatibility.md is generated from it.
+// Accepted lists the accepted differences. The compatibility page in docs is generated from it.
 var Accepted = []Difference{
-	{"unserved-apis", "ApiVersions lists APIs and features that Stele does not serve yet", "what is not served is not advertised; the table above says which they are", always,
+	{"unserved-apis", "Kafka's ApiVersions lists APIs and features that Stele does not implement yet", "Stele advertises only the APIs that it implements; see the table above", always,
 		func(f Finding) bool {
 			if f.Key != apiVersions {
 				return false
@@ -34,17 +34,17 @@ var Accepted = []Difference{
 				f.at("SupportedFeatures[]", "FinalizedFeatures[]") && f.Stele == absent && slices.Contains(unservedFeatures, f.kafkaText("Name")) ||
 				f.at("SupportedFeatures[] (count)", "FinalizedFeatures[] (count)")
 		}},
-	{"message-text", "the words of an error message, and of the documentation of a setting", "texts are for people; both say what is wrong, Stele in its own words", always,
+	{"message-text", "The wording of error messages and config documentation differs", "These texts are for people; clients act on the error code", always,
 		func(f Finding) bool {
 			return f.ends("ErrorMessage", "Documentation") && f.Kafka != null && f.Stele != null && (f.Kafka == `""`) == (f.Stele == `""`)
 		}},
-	{"message-missing", "an error goes with a message where Kafka sends none, or an empty one, or the other way round", "the code says the same; a message more helps, one less is one that says no more than the code", always,
+	{"message-missing", "One server returns an error message where the other returns a null or empty one", "The error codes are equal; Stele omits only messages that restate the code", always,
 		func(f Finding) bool {
 			return f.ends("ErrorMessage") && (f.Kafka == null || f.Stele == null || f.Kafka == `""` || f.Stele == `""`) && f.kafkaInt("ErrorCode") != 0 && f.steleInt("ErrorCode") != 0
 		}},
-	{"order", "the order of topics, partitions, groups, settings or members in an answer", "Kafka's comes from hash tables, or has what is refused in a place of its own; Stele keeps the order of the request, or goes by name", always,
+	{"order", "The order of topics, partitions, groups, configs or members in a response differs", "Kafka uses hash order or lists rejected entries separately; Stele keeps the request order or sorts by name", always,
 		func(f Finding) bool { return strings.HasSuffix(f.bare(), " (order)") }},
-	{"named-twice", "a topic, partition, resource, group, protocol or type of entity that one request names twice", "Kafka keeps one of them, which one depends on a hash table, or refuses; Stele does what it is told for each, or refuses both", always,
+	{"named-twice", "A request lists a topic, partition, resource, group, protocol or entity type twice", "Kafka picks one entry in hash order or returns an error; Stele applies both or rejects both", always,
 		func(f Finding) bool {
 			if req, ok := f.Request.(*kmsg.DeleteTopicsRequest); ok && f.Version >= 6 && nameAndID(req) {
 				return true
@@ -54,16 +54,16 @@ var Accepted = []Difference{
 			}
 			return f.Request != nil && namesTwice(f.Request)
 		}},
-	{"nothing-named", "a Metadata request for a topic with neither name nor id: Kafka answers UNKNOWN_SERVER_ERROR as a whole", "Kafka's handler fails; Stele answers INVALID_REQUEST for that topic, and the others by themselves", always,
+	{"nothing-named", "Metadata for a topic with neither name nor ID: Kafka fails the whole request with UNKNOWN_SERVER_ERROR", "Stele returns INVALID_REQUEST for that topic and serves the others", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.MetadataRequest)
 			nothing := ok && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool { return t.Topic == nil && t.TopicID == [16]byte{} })
-			if answer, ok := f.KafkaAnswer.(kmsg.MetadataResponse); ok && f.Version < 13 { // there, each topic has the error, and nothing else is said
-				return nothing && len(answer.Brokers) == 0 && len(answer.Topics) > 0 && answer.Topics[0].ErrorCode == -1
+			if response, ok := f.KafkaResponse.(kmsg.MetadataResponse); ok && f.Version < 13 { // no top-level error code
+				return nothing && len(response.Brokers) == 0 && len(response.Topics) > 0 && response.Topics[0].ErrorCode == -1
 			}
 			return nothing && f.at("ErrorCode") && f.kafkaInt("ErrorCode") == -1
 		}},
-	{"invalid-name-spoils", "DescribeTopicPartitions with a name that no topic may have: Kafka answers UNKNOWN_SERVER_ERROR for every topic of the request", "Kafka's handler fails; Stele answers INVALID_TOPIC_EXCEPTION for that name, and each of the others by itself", always,
+	{"invalid-name-spoils", "DescribeTopicPartitions with an invalid topic name: Kafka returns UNKNOWN_SERVER_ERROR for every topic", "Stele returns INVALID_TOPIC_EXCEPTION for that topic and serves the others", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.DescribeTopicPartitionsRequest)
 			return ok && strings.HasPrefix(f.bare(), "Topics[].") && f.kafkaInt("ErrorCode") == -1 &&
@@ -71,55 +71,55 @@ var Accepted = []Difference{
 					return !validTopic.MatchString(t.Topic) || t.Topic == "." || t.Topic == ".."
 				})
 		}},
-	{"broken-utf8", "a name that is no UTF-8, in an answer", "Kafka puts U+FFFD in the place of what it cannot read; Stele sends back what it got", always,
+	{"broken-utf8", "A response echoes a name that is not valid UTF-8", "Kafka replaces invalid bytes with U+FFFD; Stele returns them unchanged", always,
 		func(f Finding) bool {
 			return f.Malformed && (f.Kafka == absent || f.Stele == absent || f.ends("ResourceName", "Topic", "Group")) && strings.Contains(f.Kafka+f.Stele, "\ufffd") || f.Malformed && strings.Contains(f.Stele, `\ufffd`)
 		}},
-	{"empty-topic", "a topic without partitions in the request", "Kafka leaves it out of the answer; Stele answers with the topic and no partitions", always,
+	{"empty-topic", "A request lists a topic without partitions", "Kafka omits the topic from the response; Stele returns it with no partitions", always,
 		func(f Finding) bool {
 			return f.Request != nil && emptyTopic(f.Request) && (strings.HasPrefix(f.Path, "Topics[]"))
 		}},
-	{"no-answer", "Kafka leaves a request without an answer, for ever", "its handler failed (Produce with records of null, AlterConfigs with a resource twice); Stele answers with an error, or closes the connection when the request is malformed", always,
+	{"no-answer", "Kafka never responds to Produce with null records or AlterConfigs with a duplicate resource", "Kafka's handler throws; Stele returns an error, or closes the connection if the request is malformed", always,
 		func(f Finding) bool {
 			return f.bare() == "(fate)" && f.Kafka == "silent" && (f.Key == produce || f.Key == 33) && !strings.HasPrefix(f.Stele, "silent")
 		}},
-	{"unchecked-records", "Kafka answers UNKNOWN_SERVER_ERROR to records it cannot read", "INVALID_RECORD, and CORRUPT_MESSAGE, say that the producer is at fault and must not retry", always,
+	{"unchecked-records", "Kafka returns UNKNOWN_SERVER_ERROR for records that it cannot parse", "Stele returns INVALID_RECORD or CORRUPT_MESSAGE, which identify the batch as the cause", always,
 		func(f Finding) bool {
 			return f.Key == produce && f.kafkaInt("ErrorCode") == -1 && (f.steleInt("ErrorCode") == 87 || f.steleInt("ErrorCode") == 2)
 		}},
-	{"stricter-records", "Kafka stores records with a delete horizon, with offset deltas other than 0, 1, 2 and so on, or with a timestamp type that is the server's to set", "readers would trust them: INVALID_RECORD", always,
+	{"stricter-records", "Kafka accepts batches with a delete horizon, non-consecutive offset deltas or the LogAppendTime flag", "Readers rely on these fields, so Stele returns INVALID_RECORD", always,
 		func(f Finding) bool {
 			return f.Key == produce && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 87
 		}},
-	{"marker-from-client", "a transaction marker that a client sends without a transactional id: Kafka answers TRANSACTIONAL_ID_AUTHORIZATION_FAILED", "INVALID_RECORD: no client may write markers, whatever its rights", always,
+	{"marker-from-client", "A client produces a transaction marker without a transactional ID: Kafka returns TRANSACTIONAL_ID_AUTHORIZATION_FAILED", "Stele returns INVALID_RECORD, because no ACL allows a client to produce markers", always,
 		func(f Finding) bool {
 			return f.Key == produce && f.kafkaInt("ErrorCode") == 53 && f.steleInt("ErrorCode") == 87
 		}},
-	{"neighbours", "records in one partition that are no batch make Kafka refuse the whole produce request", "an error of one partition does not spoil the others", always,
+	{"neighbours", "Kafka rejects a whole Produce request if one partition's records are not a valid batch", "Stele rejects only that partition", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.ProduceRequest)
 			return ok && f.kafkaInt("ErrorCode") == 2 && f.steleInt("ErrorCode") != 2 && slices.ContainsFunc(req.Topics, func(t kmsg.ProduceRequestTopic) bool {
 				return slices.ContainsFunc(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool { return !oneBatch(p.Records) })
 			})
 		}},
-	{"impossible-producers", "a marker of a producer whose id or epoch, or of a version of transactions that, is below zero: Kafka answers UNKNOWN_SERVER_ERROR, to all that the request asks for or to that marker", "Kafka's handler fails; Stele answers INVALID_REQUEST for that marker, and writes the others", always,
+	{"impossible-producers", "A marker has a negative producer ID, epoch or transaction version: Kafka returns UNKNOWN_SERVER_ERROR for the marker or the whole request", "Stele returns INVALID_REQUEST for that marker and writes the others", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.WriteTxnMarkersRequest)
 			return ok && slices.ContainsFunc(req.Markers, func(m kmsg.WriteTxnMarkersRequestMarker) bool {
 				return m.ProducerID < 0 || m.ProducerEpoch < 0 || m.TransactionVersion < 0
 			})
 		}},
-	{"share-coordinator", "the coordinator of share groups, and its topic", "share groups are not served yet: INVALID_REQUEST", always,
+	{"share-coordinator", "Stele has no share coordinator or share state topic", "Share groups are not implemented yet; Stele returns INVALID_REQUEST", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FindCoordinatorRequest)
 			return ok && req.CoordinatorType == 2 || f.inTopic("__share_group_state") || f.aboutResource("__share_group_state")
 		}},
-	{"limits-below-zero", "a fetch with a negative limit of bytes: Kafka answers UNKNOWN_SERVER_ERROR", "taken for 0: the first batch is returned", always,
+	{"limits-below-zero", "Fetch with a negative byte limit: Kafka returns UNKNOWN_SERVER_ERROR", "Stele treats the limit as 0 and returns the first batch", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
 			return ok && negativeLimit(req) && strings.HasPrefix(f.Path, "Topics[].Partitions[]")
 		}},
-	{"isolation-level", "an isolation level that does not exist: Kafka answers UNKNOWN_SERVER_ERROR", "taken for read_uncommitted", always,
+	{"isolation-level", "An unknown isolation level: Kafka returns UNKNOWN_SERVER_ERROR", "Stele treats it as read_uncommitted", always,
 		func(f Finding) bool {
 			switch req := f.Request.(type) {
 			case *kmsg.FetchRequest:
@@ -129,32 +129,32 @@ var Accepted = []Difference{
 			}
 			return false
 		}},
-	{"extreme-session", "a fetch that ends the session of the smallest or largest number there is: Kafka answers UNKNOWN_SERVER_ERROR", "Kafka's handler fails; in Stele these are two more numbers that no session has", always,
+	{"extreme-session", "Closing a fetch session with the minimum or maximum int32 ID: Kafka returns UNKNOWN_SERVER_ERROR", "Stele treats these like any other unknown session ID", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
 			return ok && (req.SessionID == math.MinInt32 || req.SessionID == math.MaxInt32) && f.at("ErrorCode") && f.kafkaInt("ErrorCode") == -1
 		}},
-	{"zero-topic-id", "a fetch of several partitions of a topic whose id is all zeros: Kafka answers UNKNOWN_SERVER_ERROR as a whole", "Kafka's handler fails; Stele answers UNKNOWN_TOPIC_ID for that topic, and serves the others", always,
+	{"zero-topic-id", "Fetch of several partitions with an all-zero topic ID: Kafka fails the whole request with UNKNOWN_SERVER_ERROR", "Stele returns UNKNOWN_TOPIC_ID for that topic and serves the others", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
 			return ok && f.Version >= 13 && f.at("ErrorCode") && f.kafkaInt("ErrorCode") == -1 &&
 				slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return t.TopicID == [16]byte{} && len(t.Partitions) > 1 })
 		}},
-	{"aborted-null", "no aborted transactions: null or empty", "both mean none", always,
+	{"aborted-null", "The list of aborted transactions is null on one server and empty on the other", "Both mean that there are none", always,
 		func(f Finding) bool {
 			return f.Key == fetch && f.ends("AbortedTransactions") && (f.Kafka == null || f.Stele == null)
 		}},
-	{"empty-session", "a full fetch without partitions", "Kafka opens a session that ends with the next request; Stele opens none", always,
+	{"empty-session", "A full fetch has no partitions", "Kafka opens a session that ends with the next request; Stele opens none", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
 			return ok && f.at("SessionID") && f.Stele == "0" && !slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return len(t.Partitions) > 0 })
 		}},
-	{"fetch-as-replica", "a fetch by a replica is told the leader's address too when it asks the wrong one", "Kafka tells consumers alone", always,
+	{"fetch-as-replica", "Stele includes the leader's address when a replica fetches from the wrong broker", "Kafka includes it only for consumers", always,
 		func(f Finding) bool {
 			req, ok := f.Request.(*kmsg.FetchRequest)
 			return ok && (req.ReplicaID >= 0 || req.ReplicaState.ID >= 0) && f.at("Brokers[]", "Brokers[] (count)")
 		}},
-	{"group-shells", "a classic group without members and offsets: after a join that failed, or when its last offset is gone", "Kafka lists it as Empty until a cleanup, up to ten minutes later; in Stele it does not exist", always,
+	{"group-shells", "A classic group has no members or offsets, after a failed join or the removal of its last offset", "Kafka lists it as Empty until a cleanup, up to ten minutes later; in Stele it does not exist", always,
 		func(f Finding) bool {
 			switch f.Key {
 			case 15:
@@ -168,25 +168,25 @@ var Accepted = []Difference{
 			}
 			return false
 		}},
-	{"protocol-names", "which protocol a group gets when a member has no preference, or names one twice or by the empty string", "unspecified; Stele goes by the leader's list", always,
+	{"protocol-names", "The selected group protocol differs if a member has no preference, or lists a duplicate or empty protocol name", "The choice is unspecified; Stele follows the leader's list", always,
 		func(f Finding) bool { return f.Key == 11 && f.at("Protocol") && f.Stele != null }},
-	{"colliding-topics", "two topics in one request whose names differ in dots and underscores alone", "Kafka makes both, though it refuses the second when it comes in a request of its own; Stele refuses it always", always,
+	{"colliding-topics", "One request creates two topics whose names differ only in dots and underscores", "Kafka detects the collision only across requests; Stele always rejects the second topic", always,
 		func(f Finding) bool {
 			return f.Key == 19 && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 17
 		}},
-	{"unknown-operation", "an operation of IncrementalAlterConfigs that does not exist: Kafka answers UNKNOWN_SERVER_ERROR", "INVALID_REQUEST", always,
+	{"unknown-operation", "An unknown IncrementalAlterConfigs operation: Kafka returns UNKNOWN_SERVER_ERROR", "Stele returns INVALID_REQUEST", always,
 		func(f Finding) bool {
 			return f.Key == 44 && f.kafkaInt("ErrorCode") == -1 && f.steleInt("ErrorCode") == 42
 		}},
-	{"own-addresses", "settings that hold a server's own address, directory or id", "each has its own", always,
+	{"own-addresses", "Configs that hold a server's address, directory or ID differ", "The values are specific to each server", always,
 		func(f Finding) bool {
 			return f.Key == 32 && f.ends("Value") && slices.Contains(ownSettings, f.kafkaText("Name"))
 		}},
-	{"own-settings", "broker settings that only one of the two has", "Stele has some of its own, and none for what it does not do", always,
+	{"own-settings", "Some broker configs exist on only one server", "Stele adds its own configs and omits those of features that it lacks", always,
 		func(f Finding) bool {
 			return f.Key == 32 && (f.at("Resources[].Configs[]") && f.brokerResource() && (f.Kafka == absent || f.Stele == absent) || f.at("Resources[].Configs[] (count)") && f.brokerResource())
 		}},
-	{"own-defaults", "defaults of replication factors and minimum ISRs of internal topics, of log.dirs and listeners", "one node with no configuration works", always,
+	{"own-defaults", "Defaults differ for log.dirs, listeners, and the replication factor and minimum ISR of internal topics", "Stele's defaults let a single node run without configuration", always,
 		func(f Finding) bool {
 			return f.Key == 32 && f.brokerResource() && slices.Contains(ownDefaults, f.eitherText("Name"))
 		}},
@@ -194,25 +194,25 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
-	{"inactive-settings", "Kafka accepts settings of share groups, streams groups and tiered storage; Stele returns INVALID_CONFIG", "they would have no effect", always,
+	{"inactive-settings", "Kafka accepts settings of share groups, streams groups and tiered storage; Stele returns INVALID_CONFIG", "These settings would have no effect", always,
 		func(f Finding) bool {
 			return f.Key == 44 && alters(f.Request, "share.auto.offset.reset") && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 40
 		}},
-	{"negative-records", "records of a negative length in a compact layout, in a damaged Produce", "Kafka takes them for null; Stele closes the connection, as with any other length that cannot be", rare,
+	{"negative-records", "A malformed flexible Produce request has a negative records length", "Kafka treats the records as null; Stele closes the connection, as for any invalid length", rare,
 		func(f Finding) bool {
 			return f.Key == produce && f.Version >= 9 && f.Path == "(fate) [a negative count]" && f.Stele == "connection closed"
 		}},
-	{"failed-handler", "values that make no sense, or damaged bytes, to which Kafka answers UNKNOWN_SERVER_ERROR", "an exception of Kafka's that nobody has foreseen is no answer to go by; Stele says what is wrong, or takes the value for the nearest that makes sense", rare,
+	{"failed-handler", "Kafka returns UNKNOWN_SERVER_ERROR for other invalid values or corrupt requests", "Stele does not reproduce unhandled exceptions; it returns a specific error or uses the nearest valid value", rare,
 		func(f Finding) bool {
 			return (f.Odd || f.Malformed) && f.ends("ErrorCode") && f.kafkaInt("ErrorCode") == -1 && f.steleInt("ErrorCode") != noNumber
 		}},
-	{"voter-directory", "DescribeQuorum shows no directory of a voter that stands in the configuration alone", "Stele knows it and shows it", always,
+	{"voter-directory", "Kafka's DescribeQuorum omits the directory ID of a statically configured voter", "Stele knows the ID and reports it", always,
 		func(f Finding) bool {
 			return f.Key == 55 && f.ends("ReplicaDirectoryID") && strings.Trim(f.Kafka, "0") == ""
 		}},
 }
 
-// Rare or not.
+// Values of Difference.Rare.
 const (
 	always = false
 	rare   = true
@@ -227,7 +227,8 @@ const (
 	absent = "(absent)"
 )
 
-// NodeKeys are the APIs that one node serves, without coordinators of transactions, security, the newer group protocols and share groups.
+// NodeKeys lists the API keys that are compared. It excludes the transaction coordinator, security, newer group
+// protocol and share group APIs.
 var NodeKeys = []int16{0, 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 27, 32, 33, 35, 37, 42, 44, 47, 48, 49, 55, 57, 60, 61, 74, 75}
 
 var unservedFeatures = []string{"transaction.version", "group.version", "share.version", "streams.version"}
@@ -241,7 +242,7 @@ var validTopic = regexp.MustCompile(`^[A-Za-z0-9._-]{1,249}$`)
 
 var damaged = regexp.MustCompile(` \[[^\]]*\]$`)
 
-// bare is the path without what was done to the bytes of the request.
+// bare returns the path without the suffix that names the request's corruption.
 func (f Finding) bare() string { return damaged.ReplaceAllString(f.Path, "") }
 
 func (f Finding) at(paths ...string) bool { return slices.Contains(paths, f.bare()) }
@@ -283,26 +284,26 @@ func (f Finding) steleInt(name string) int64   { return number(f.SteleElement, n
 func (f Finding) kafkaText(name string) string { return textOf(f.KafkaElement, name) }
 func (f Finding) steleText(name string) string { return textOf(f.SteleElement, name) }
 
-// eitherText is a text of the element, which only one of the two may have.
+// eitherText returns a string field from whichever server's element has it.
 func (f Finding) eitherText(name string) string { return cmp.Or(f.kafkaText(name), f.steleText(name)) }
 
-// aboutResource says that the finding is about a resource of that name, and that Kafka alone has it.
+// aboutResource reports whether the finding concerns the named resource and only Kafka has it.
 func (f Finding) aboutResource(name string) bool {
 	return f.Key == 74 && f.Stele == absent && f.kafkaText("Name") == name ||
 		(f.Key == 32 || f.Key == 33 || f.Key == 44) && f.at("Resources[].ErrorCode") && f.kafkaText("ResourceName") == name && f.kafkaInt("ErrorCode") == 0 && f.steleInt("ErrorCode") == 3
 }
 
-// steleTop says that Stele's answer as a whole has an error and Kafka's has none.
+// steleTop reports whether only Stele returned the given top-level error.
 func (f Finding) steleTop(code int64) bool {
-	return number(f.KafkaAnswer, "ErrorCode") == 0 && number(f.SteleAnswer, "ErrorCode") == code
+	return number(f.KafkaResponse, "ErrorCode") == 0 && number(f.SteleResponse, "ErrorCode") == code
 }
 
-// inTopic says that the finding is about one topic.
+// inTopic reports whether the finding concerns the named topic.
 func (f Finding) inTopic(name string) bool {
 	if f.kafkaText("Topic") == name || f.steleText("Topic") == name {
 		return true
 	}
-	// Or that the request is about nothing else.
+	// Otherwise, check whether it is the only topic in the request.
 	names := map[string]bool{}
 	if f.Request == nil {
 		return false
@@ -317,13 +318,13 @@ func (f Finding) inTopic(name string) bool {
 	return names[name] && (f.Kafka == absent || f.Stele == absent || len(names) == 1 || strings.HasPrefix(f.bare(), "Topics[].Partitions[]"))
 }
 
-// brokerResource says that the request describes a broker.
+// brokerResource reports whether the request describes a broker.
 func (f Finding) brokerResource() bool {
 	req, ok := f.Request.(*kmsg.DescribeConfigsRequest)
 	return ok && len(req.Resources) > 0 && req.Resources[0].ResourceType == kmsg.ConfigResourceTypeBroker
 }
 
-// sameTypeTwice says that a quota's entity has two parts of one type.
+// sameTypeTwice reports whether a quota entity repeats an entity type.
 func sameTypeTwice(e kmsg.AlterClientQuotasRequestEntry) bool {
 	seen := map[string]bool{}
 	for _, part := range e.Entity {
@@ -335,7 +336,7 @@ func sameTypeTwice(e kmsg.AlterClientQuotasRequestEntry) bool {
 	return false
 }
 
-// oneBatch says that records are a whole batch of the current format by their length and magic.
+// oneBatch reports whether b is one complete v2 batch, judging by its length and magic.
 func oneBatch(b []byte) bool {
 	return len(b) >= 61 && int64(binary.BigEndian.Uint32(b[8:]))+12 == int64(len(b)) && b[16] == 2
 }
@@ -361,9 +362,9 @@ func alters(req kmsg.Request, setting string) bool {
 	})
 }
 
-// namesTwice says that some collection of a request has two elements of the same name.
+// namesTwice reports whether any collection in a request has a duplicate name.
 func namesTwice(req kmsg.Request) bool {
-	byID := (req.Key() == produce || req.Key() == fetch) && req.GetVersion() >= 13 // names are not sent then
+	byID := (req.Key() == produce || req.Key() == fetch) && req.GetVersion() >= 13 // these versions omit names
 	return twice(reflect.ValueOf(req).Elem(), byID)
 }
 
@@ -417,13 +418,13 @@ func twice(v reflect.Value, byID bool) bool {
 	return false
 }
 
-// nameAndID says that a request may mean one topic by its name and by its id.
+// nameAndID reports whether a request may refer to one topic by both name and ID.
 func nameAndID(req *kmsg.DeleteTopicsRequest) bool {
 	return slices.ContainsFunc(req.Topics, func(t kmsg.DeleteTopicsRequestTopic) bool { return t.TopicID != [16]byte{} }) &&
 		slices.ContainsFunc(req.Topics, func(t kmsg.DeleteTopicsRequestTopic) bool { return t.Topic != nil })
 }
 
-// emptyTopic says that a request has a topic without partitions.
+// emptyTopic reports whether a request has a topic without partitions.
 func emptyTopic(req kmsg.Request) bool {
 	topics := field(reflect.ValueOf(req).Elem().Interface(), "Topics")
 	if !topics.IsValid() || topics.Kind() != reflect.Slice || topics.Type().Elem().Kind() != reflect.Struct {

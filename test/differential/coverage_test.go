@@ -48,21 +48,21 @@ func (c *coverage) of(key, version int16) figures {
 	return figures{}
 }
 
-// The figures that each key and version must reach.
+// Coverage thresholds for each API key and version.
 const (
 	wantSent             = 30
 	wantMalformedPercent = 20
 )
 
-// refused versions are advertised and never served, by either: no request of them can succeed.
-func refused(key, version int16) bool { return key == 0 && version < 3 }
+// rejected reports whether both servers advertise a version but always reject it.
+func rejected(key, version int16) bool { return key == 0 && version < 3 }
 
-// short says what a key and version lacks, "" when nothing.
+// short describes the coverage threshold that a key and version misses, or returns "".
 func (f figures) short(key, version int16) string {
 	switch {
 	case f.sent < wantSent:
 		return fmt.Sprintf("sent %d times, want %d", f.sent, wantSent)
-	case 2*f.successful < f.sent && !refused(key, version):
+	case 2*f.successful < f.sent && !rejected(key, version):
 		return "fewer than half successful"
 	case 100*f.malformed < wantMalformedPercent*f.sent:
 		return fmt.Sprintf("fewer than %d%% malformed", wantMalformedPercent)
@@ -70,7 +70,7 @@ func (f figures) short(key, version int16) string {
 	return ""
 }
 
-// table prints the figures of every key and version that both servers serve, and what falls short.
+// table formats the coverage of every shared key and version, and lists the missed thresholds.
 func (r *run) table() (table string, lacking []string) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%-26s %3s %3s %6s %10s %9s %6s %8s\n", "API", "key", "v", "sent", "successful", "malformed", "equal", "accepted")

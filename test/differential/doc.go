@@ -1,4 +1,4 @@
-// Package differential sends the same sequences of requests to Apache Kafka and to Stele and compares the answers field by
-// field. The list of accepted differences is plain Go, so that docs/compatibility.md is generated from it; everything
-// that runs a broker stands behind the build tag interop.
+// Package differential sends the same request sequences to Apache Kafka and Stele and compares the responses field by
+// field; see README.md. Code that runs a broker requires the interop build tag. [Accepted] does not, so that the
+// compatibility documentation can be generated from it.
 package differential

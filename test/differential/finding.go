@@ -2,19 +2,19 @@ package differential
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// Finding is one difference between an answer of Apache Kafka and Stele's answer to the same request.
+// Finding is one difference between Apache Kafka's and Stele's responses to the same request.
 type Finding struct {
 	Key, Version int16
-	// Path is the field, such as Topics[].Partitions[].ErrorCode, or "(fate)" for what became of the request as a whole.
+	// Path names the field, such as Topics[].Partitions[].ErrorCode, or is "(fate)" if the kinds of outcome differ.
 	Path string
 	// Kafka and Stele are the two values as text.
 	Kafka, Stele string
-	// Request is what was sent, with symbols for ids; nil when the bytes were none.
+	// Request is the request, with symbols for IDs, or nil if raw bytes were sent.
 	Request kmsg.Request
-	// KafkaElement and SteleElement are the innermost structs of the two answers around the field, nil when there is none.
+	// KafkaElement and SteleElement are the innermost structs that contain the field, or nil.
 	KafkaElement, SteleElement any
-	// KafkaAnswer and SteleAnswer are the outermost, nil when there is none.
-	KafkaAnswer, SteleAnswer any
-	// Malformed says that the bytes of the request were damaged on purpose, Odd that some of its fields were.
+	// KafkaResponse and SteleResponse are the complete responses, or nil.
+	KafkaResponse, SteleResponse any
+	// Malformed is set if the request's bytes were corrupted, and Odd if its fields were mutated.
 	Malformed, Odd bool
 }

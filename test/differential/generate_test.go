@@ -10,20 +10,20 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// fixture is what the valid requests of a lane are about.
+// fixture holds the topics and groups that a lane's valid requests use.
 type fixture struct {
-	one, three, growing string // topics of 1, 3 and more and more partitions
+	one, three, growing string // topics with 1, 3 and a growing number of partitions
 	group               string // with committed offsets
 	members             map[string]*membership
 }
 
-// membership is one member of a stable group of one.
+// membership is the only member of a stable group.
 type membership struct {
 	group, symbol string
 	generation    int32
 }
 
-// generator makes a request of one API that both servers ought to answer with success. It may send others before.
+// generator builds a request that should succeed on both servers. It may send setup requests first.
 type generator func(l *lane, f *fixture, version int16) kmsg.Request
 
 func (l *lane) fixture() *fixture {
@@ -161,7 +161,7 @@ func joinRequest(group, memberID string, version int16) *kmsg.JoinGroupRequest {
 	return req
 }
 
-// join makes a member of a group, through the dance of version 4 and up if it must, and keeps its id.
+// join joins a group, handling MEMBER_ID_REQUIRED, and records the member ID.
 func (l *lane) join(connection, group, name string, version int16, change func(*kmsg.JoinGroupRequest)) sent {
 	req := joinRequest(group, "", version)
 	if change != nil {
@@ -170,7 +170,7 @@ func (l *lane) join(connection, group, name string, version int16, change func(*
 	got := l.on(connection, version, req)
 	idOf := func(resp kmsg.Response) string { return resp.(*kmsg.JoinGroupResponse).MemberID }
 	l.keepText("member:"+name, got, idOf)
-	if first := answer[*kmsg.JoinGroupResponse](got, 0); first != nil && first.ErrorCode == 79 {
+	if first := response[*kmsg.JoinGroupResponse](got, 0); first != nil && first.ErrorCode == 79 {
 		again := *req
 		again.MemberID = member(name)
 		got = l.on(connection, version, &again)
@@ -191,7 +191,7 @@ func syncRequest(m *membership, leader bool) *kmsg.SyncGroupRequest {
 	return req
 }
 
-// joined is a new group with one member, not yet synced.
+// joined creates a group with one member that has not synced.
 func (l *lane) joined(version int16) *membership {
 	m := &membership{group: l.fresh("g"), generation: 1}
 	m.symbol = m.group + "/m"
@@ -199,7 +199,7 @@ func (l *lane) joined(version int16) *membership {
 	return m
 }
 
-// stable is a group with one member, synced. It lasts while nothing is done to it.
+// stable returns the member of a Stable group, which is reused until it is modified.
 func (l *lane) stable(f *fixture, use string) *membership {
 	if m := f.members[use]; m != nil {
 		return m
@@ -371,7 +371,7 @@ var generators = map[int16]generator{
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.ClientSoftwareName, req.ClientSoftwareVersion = "differential", "1.0"
 		if version >= 5 {
-			// One without the other is refused.
+			// These fields must be set together.
 			if l.chance(50) {
 				req.NodeID, req.ClusterID = 1, ptr(clusterSymbol)
 			}

@@ -17,31 +17,31 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// run is one run of the whole: both servers, what was sent and what differed.
+// run holds the servers, coverage and findings of one differential run.
 type run struct {
 	seed     uint64
-	only     *regexp.Regexp // names of lanes
+	only     *regexp.Regexp // selects lanes by name
 	addrs    [2]string
-	started  time.Time // what requests take for now
+	started  time.Time // used as the current time in requests
 	began    time.Time
 	pairs    *pairs
 	coverage *coverage
 	ledger   *ledger
 	tape     *tape
-	versions map[int16][2]int16 // by key, what both servers advertise of the keys of one node
+	versions map[int16][2]int16 // version range that both servers support, by key
 }
 
-// lane is one sequence of requests, with connections and names of its own.
+// lane is an independent sequence of requests, with its own connections, topics and groups.
 type lane struct {
 	*run
 	name   string
 	rng    *rand.Rand
 	sides  [2]*side // Kafka, Stele
 	step   int
-	made   int    // names made up so far
-	damage string // what is being done to the bytes
-	bent   bool   // the request has fields that make no sense
-	aside  int    // above 0 while what is sent only prepares something, and is compared but not counted
+	made   int    // number of generated names
+	damage string // name of the corruption being applied
+	bent   bool   // the request has mutated fields
+	aside  int    // positive during setup, which is compared but not counted
 }
 
 func (r *run) lane(name string) *lane {
@@ -66,7 +66,7 @@ func (l *lane) close() {
 	}
 }
 
-// both runs a function for both sides at once.
+// both runs fn concurrently for the two servers.
 func (l *lane) both(fn func(i int, s *side)) {
 	var wg sync.WaitGroup
 	for i, s := range l.sides {
@@ -83,11 +83,11 @@ type sent struct {
 	findings []Finding
 }
 
-// ok says that both servers answered with success.
+// ok reports whether the request succeeded on both servers.
 func (s sent) ok() bool { return successful(s.outcomes[0]) && successful(s.outcomes[1]) }
 
-// answer is what one side answered, nil when it did not.
-func answer[T kmsg.Response](s sent, side int) T {
+// response returns one server's response, or nil if there was none.
+func response[T kmsg.Response](s sent, side int) T {
 	resp, _ := s.outcomes[side].resp.(T)
 	return resp
 }
@@ -96,16 +96,15 @@ const mainConn = "main"
 
 var clientID = "differential"
 
-// readers are the APIs that change nothing: a difference is asked about again, since what was changed before may be seen
-// a moment later.
+// readers lists the read-only APIs. They are retried on a mismatch, because an earlier change may still be propagating.
 var readers = map[int16]bool{2: true, 3: true, 9: true, 10: true, 15: true, 16: true, 18: true, 23: true, 32: true, 35: true, 48: true, 55: true, 60: true, 74: true, 75: true}
 
-// waits are the errors that say "not yet", and tell a client to come again: 5 to 7 and 13 of a partition's leader, 14 to 16
-// of a coordinator, 41 of the controller.
+// waits lists the retriable errors that mean a leader (5 to 7, 13), coordinator (14 to 16) or controller (41) is not
+// ready.
 var waits = []int16{5, 6, 7, 13, 14, 15, 16, 41}
 
-// passing says that a difference may be gone in a moment, and that asking again changes nothing but that: the request
-// only reads, or one side has said that it is not ready. What is truly different stays so.
+// passing reports whether a mismatch may be transient and is safe to retry: the request is read-only, or one server was
+// not ready.
 func (l *lane) passing(got sent) bool {
 	if len(got.findings) == 0 || !l.ledger.surprising(got.findings) {
 		return false
@@ -122,7 +121,7 @@ func (l *lane) passing(got sent) bool {
 	return unready[0] != unready[1]
 }
 
-// do sends a request to both servers and compares their answers.
+// do sends a request to both servers and compares the responses.
 func (l *lane) do(version int16, req kmsg.Request) sent { return l.on(mainConn, version, req) }
 
 func (l *lane) on(connection string, version int16, req kmsg.Request) sent {
@@ -144,7 +143,7 @@ func (l *lane) attempt(connection string, version int16, req kmsg.Request) sent 
 	began := time.Now()
 	var took [2]time.Duration
 	l.both(func(i int, s *side) {
-		got.outcomes[i] = s.exchange(connection, resolved[i], version, &clientID, s.patience(req))
+		got.outcomes[i] = s.exchange(connection, resolved[i], version, &clientID, s.timeout(req))
 		took[i] = time.Since(began)
 	})
 	if slow := time.Since(began); slow > 500*time.Millisecond {
@@ -167,7 +166,7 @@ func (l *lane) resolved(req kmsg.Request, version int16) (out [2]kmsg.Request) {
 	return out
 }
 
-// onlyOfVersion takes out of a fetch what kmsg would lay out as tagged fields in versions that do not have them yet.
+// onlyOfVersion clears the tagged Fetch fields that kmsg would encode in versions that predate them.
 func onlyOfVersion(req *kmsg.FetchRequest, version int16) {
 	if version < 15 {
 		req.ReplicaState = kmsg.NewFetchRequestReplicaState()
@@ -185,7 +184,7 @@ func onlyOfVersion(req *kmsg.FetchRequest, version int16) {
 	}
 }
 
-// after hangs up on both sides when one of them did, so that the next request finds both alike.
+// after closes both connections if either server closed one, to keep their states equal.
 func (l *lane) after(connection string, outcomes [2]outcome) {
 	if outcomes[0].fate != answered || outcomes[1].fate != answered {
 		for _, s := range l.sides {
@@ -195,19 +194,19 @@ func (l *lane) after(connection string, outcomes [2]outcome) {
 }
 
 func (l *lane) compare(got sent) []Finding {
-	if got.outcomes[0].fate == untold {
+	if got.outcomes[0].fate == notRecorded {
 		return nil
 	}
 	l.pair()
 	c := &comparison{key: got.req.Key(), version: got.version, started: l.started, pairs: l.pairs}
-	c.answers(got.outcomes[0], got.outcomes[1])
+	c.responses(got.outcomes[0], got.outcomes[1])
 	for i := range c.found {
 		c.found[i].Request, c.found[i].Malformed, c.found[i].Odd = got.req, l.damage != "", l.bent
 	}
 	return c.found
 }
 
-// pair notes which ids of the two servers stand for the same symbol.
+// pair records the IDs that the two servers use for the same symbol.
 func (l *lane) pair() {
 	kafka, stele := l.sides[0].ids, l.sides[1].ids
 	for name, id := range kafka.topics {
@@ -222,17 +221,17 @@ func (l *lane) pair() {
 	}
 }
 
-// tidy sends what undoes a difference, and compares nothing.
+// tidy sends a cleanup request without comparing the responses.
 func (l *lane) tidy(version int16, req kmsg.Request) {
 	resolved := l.resolved(req, version)
-	l.both(func(i int, s *side) { s.exchange(mainConn, resolved[i], version, &clientID, patience) })
+	l.both(func(i int, s *side) { s.exchange(mainConn, resolved[i], version, &clientID, responseTimeout) })
 }
 
 // record counts a request and keeps its differences.
 func (l *lane) record(got sent, connection string, malformed bool) {
 	l.step++
 	l.sides[0].step = l.step
-	if got.outcomes[0].fate == untold {
+	if got.outcomes[0].fate == notRecorded {
 		return
 	}
 	for i := range got.findings {
@@ -264,7 +263,7 @@ func show(v any) string {
 	return string(b)
 }
 
-// pending is a request that was sent and not yet answered.
+// pending is a request that awaits its responses.
 type pending struct {
 	connection string
 	req        kmsg.Request
@@ -274,7 +273,7 @@ type pending struct {
 	failed     [2]error
 }
 
-// send sends a request that is answered only after others.
+// send sends a request without waiting for the responses.
 func (l *lane) send(connection string, version int16, req kmsg.Request) pending {
 	p := pending{connection: connection, req: req, version: version}
 	resolved := l.resolved(req, version)
@@ -297,7 +296,7 @@ func (l *lane) send(connection string, version int16, req kmsg.Request) pending 
 	return p
 }
 
-// await reads the answers to such a request and compares them.
+// await reads and compares the responses to a pending request.
 func (l *lane) await(p pending) sent {
 	got := sent{req: p.req, version: p.version}
 	l.both(func(i int, s *side) {
@@ -306,11 +305,11 @@ func (l *lane) await(p pending) sent {
 			return
 		}
 		if s.replayed() {
-			got.outcomes[i] = s.tape.told(p.name, s.step, p.req.Key(), p.version)
+			got.outcomes[i] = s.tape.lookup(p.name, s.step, p.req.Key(), p.version)
 			return
 		}
-		got.outcomes[i] = s.await(p.connection, p.req.Key(), p.version, p.ids[i], patience)
-		s.tape.tell(p.name, s.step, got.outcomes[i])
+		got.outcomes[i] = s.await(p.connection, p.req.Key(), p.version, p.ids[i], responseTimeout)
+		s.tape.store(p.name, s.step, got.outcomes[i])
 	})
 	l.after(p.connection, got.outcomes)
 	got.findings = l.compare(got)
@@ -319,13 +318,13 @@ func (l *lane) await(p pending) sent {
 	return got
 }
 
-// quiet sends a request that may be left without an answer.
+// quiet sends a request that may get no response.
 func (l *lane) quiet(version int16, req kmsg.Request) sent {
 	resolved := l.resolved(req, version)
 	return l.bytes(version, req, false, func(i int) []byte { return frame(resolved[i], version, 77, &clientID) }, (*side).raw)
 }
 
-// bytes sends what may be no request at all.
+// bytes sends raw bytes, which need not be a valid request.
 func (l *lane) bytes(version int16, req kmsg.Request, malformed bool, make func(i int) []byte, how func(s *side, connection string, b []byte, key, version int16, correlation int32) outcome) sent {
 	got := sent{req: req, version: version}
 	for try := 0; try < 5; try++ {
@@ -348,7 +347,7 @@ func (l *lane) bytes(version int16, req kmsg.Request, malformed bool, make func(
 	return got
 }
 
-// learn keeps the ids that the servers told.
+// learn records the IDs in the servers' responses.
 func (l *lane) learn(req kmsg.Request, outcomes [2]outcome) {
 	for i, o := range outcomes {
 		if o.resp == nil {
@@ -375,7 +374,7 @@ func (l *lane) learn(req kmsg.Request, outcomes [2]outcome) {
 	}
 }
 
-// keep names an id that the two servers told in an answer.
+// keep binds a symbol to the ID in each server's response.
 func (l *lane) keep(symbol string, got sent, number func(resp kmsg.Response) int64) {
 	for i, o := range got.outcomes {
 		if o.resp != nil {
@@ -394,20 +393,20 @@ func (l *lane) keepText(symbol string, got sent, text func(resp kmsg.Response) s
 	}
 }
 
-// prepare sends what has to be there first.
+// prepare runs setup requests, which do not count towards coverage.
 func (l *lane) prepare(fn func()) {
 	l.aside++
 	defer func() { l.aside-- }()
 	fn()
 }
 
-// fresh is a name that no other lane uses and this one has not used before.
+// fresh returns a name that is unique across lanes.
 func (l *lane) fresh(what string) string {
 	l.made++
 	return fmt.Sprintf("%s-%s-%d", strings.ReplaceAll(l.name, "/", "."), what, l.made)
 }
 
-// version picks a version of an API that both servers serve, not below lowest nor above highest.
+// version picks a version that both servers support, within optional inclusive bounds.
 func (l *lane) version(key int16, within ...int16) int16 {
 	r, ok := l.versions[key]
 	if !ok {
@@ -426,11 +425,11 @@ func (l *lane) chance(percent int) bool { return l.rng.IntN(100) < percent }
 
 func pick[T any](l *lane, from ...T) T { return from[l.rng.IntN(len(from))] }
 
-// settling is how long a change of the metadata may take. Kafka makes hundreds of logs one after another before it shows
-// what came behind them.
+// settling bounds metadata propagation. Kafka may create hundreds of logs serially before it applies later changes.
 const settling = 30 * time.Second
 
-// settle waits until both servers show a topic with so many partitions, all led; none means that the topic is gone.
+// settle waits until a topic has the given number of partitions, all with leaders, on both servers. Zero waits for its
+// deletion.
 func (l *lane) settle(topic string, partitions int) {
 	var unsettled [2]bool
 	l.both(func(i int, s *side) {
@@ -441,8 +440,8 @@ func (l *lane) settle(topic string, partitions int) {
 			t := kmsg.NewMetadataRequestTopic()
 			t.Topic = &topic
 			req.Topics = append(req.Topics, t)
-			o := s.exchange("settle", req, 12, nil, patience)
-			if o.fate == untold {
+			o := s.exchange("settle", req, 12, nil, responseTimeout)
+			if o.fate == notRecorded {
 				unsettled[i] = false
 				return
 			}
@@ -469,12 +468,12 @@ func (l *lane) settle(topic string, partitions int) {
 		}
 	})
 	if unsettled[0] || unsettled[1] {
-		// What came now would tell of that alone.
+		// Abort the lane, since later differences would only be consequences.
 		panic(fmt.Sprintf("topic %s does not come to %d partitions in %v, by Kafka: %t, by Stele: %t", topic, partitions, settling, !unsettled[0], !unsettled[1]))
 	}
 }
 
-// leads says that every partition answers ListOffsets.
+// leads reports whether ListOffsets succeeds for every partition.
 func (s *side) leads(topic string, partitions int) bool {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
@@ -486,7 +485,7 @@ func (s *side) leads(topic string, partitions int) bool {
 		t.Partitions = append(t.Partitions, rp)
 	}
 	req.Topics = append(req.Topics, t)
-	o := s.exchange("settle", req, 4, nil, patience)
+	o := s.exchange("settle", req, 4, nil, responseTimeout)
 	return o.fate == answered && !contains(nestedErrors(o.resp), func(c int16) bool { return c != 0 })
 }
 
@@ -499,5 +498,4 @@ func contains[T any](s []T, fn func(T) bool) bool {
 	return false
 }
 
-// pause gives the servers a moment.
 func (l *lane) pause() { time.Sleep(10 * time.Millisecond) }

@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ledger keeps what differed, in kinds.
+// ledger collects findings, grouped by kind.
 type ledger struct {
 	mu       sync.Mutex
 	kinds    map[string]*kind
@@ -34,7 +34,7 @@ func newLedger() *ledger {
 	return &ledger{kinds: map[string]*kind{}, accepted: map[string]int{}, examples: map[string]string{}}
 }
 
-// surprising says that some finding is neither on the list nor has been found several times already.
+// surprising reports whether any finding is neither accepted nor already seen three times.
 func (l *ledger) surprising(findings []Finding) bool {
 	for _, f := range findings {
 		if _, ok := acceptedAs(f); ok {
@@ -51,7 +51,7 @@ func (l *ledger) surprising(findings []Finding) bool {
 	return false
 }
 
-// kind is what findings of the same cause have in common.
+// kind returns a key shared by findings with the same cause.
 func (f Finding) kind() string {
 	return fmt.Sprintf("%d %s %s %s", f.Key, f.Path, generic(f.Kafka), generic(f.Stele))
 }
@@ -86,7 +86,7 @@ func (l *ledger) add(findings []Finding, example func() string) int {
 
 var variable = regexp.MustCompile(`[0-9a-f]{16,}|"TopicID":\[[0-9,]*\]|\d{3,}|-\d+\b|[A-Za-z-]+(\.\d)?-(one|three|growing|group|[a-z]+)-(\d+|#)`)
 
-// generic leaves out of a value what differs from request to request.
+// generic masks the request-specific parts of a value.
 func generic(s string) string {
 	s = variable.ReplaceAllString(s, "#")
 	if len(s) > 120 {
@@ -109,7 +109,7 @@ func (l *ledger) report() string {
 	return b.String()
 }
 
-// accounts are examples of what was accepted, the first of each.
+// accounts returns the first example of each accepted difference.
 func (l *ledger) accounts() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

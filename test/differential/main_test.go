@@ -20,9 +20,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestDifferential sends the same requests to Apache Kafka and to Stele and compares what they answer.
-// STELE_DIFFERENTIAL_ONLY is a pattern for the names of the lanes to run,
-// STELE_DIFFERENTIAL_SEED replays a run, STELE_DIFFERENTIAL_ADDRS=kafka,stele uses servers that run already.
+// TestDifferential sends the same requests to Apache Kafka and Stele and compares the responses.
+// STELE_DIFFERENTIAL_ONLY selects lanes by pattern, STELE_DIFFERENTIAL_SEED repeats a run, and
+// STELE_DIFFERENTIAL_ADDRS=kafka,stele uses running servers.
 func TestDifferential(t *testing.T) {
 	seed := uint64(time.Now().UnixNano()) % 1_000_000_000
 	if s := os.Getenv("STELE_DIFFERENTIAL_SEED"); s != "" {
@@ -56,7 +56,7 @@ func TestDifferential(t *testing.T) {
 	r := &run{seed: seed, only: only, addrs: addrs, tape: kafka, started: time.Now(), pairs: &pairs{kafka: map[string]string{}, stele: map[string]string{}},
 		coverage: newCoverage(), ledger: newLedger(), versions: map[int16][2]int16{}}
 	if kafka != nil && kafka.replayed {
-		r.started = kafka.started // requests and comparisons know the time of the run
+		r.started = kafka.started // reuse the recorded start time
 	} else if kafka != nil {
 		kafka.started = r.started
 	}
@@ -104,7 +104,7 @@ func TestDifferential(t *testing.T) {
 	fmt.Printf("%v\n", time.Since(r.began).Round(time.Second))
 }
 
-// agree keeps of the keys of one node those that both servers advertise, and says where they do not agree.
+// agree selects the NodeKeys that both servers advertise and reports mismatches.
 func (r *run) agree(t *testing.T) {
 	l := r.lane("versions")
 	defer l.close()
@@ -113,7 +113,7 @@ func (r *run) agree(t *testing.T) {
 	got := l.do(4, req)
 	ranges := [2]map[int16][2]int16{{}, {}}
 	for i := range got.outcomes {
-		resp := answer[*kmsg.ApiVersionsResponse](got, i)
+		resp := response[*kmsg.ApiVersionsResponse](got, i)
 		if resp == nil {
 			t.Fatalf("no answer to ApiVersions: %+v", got.outcomes[i])
 		}
@@ -128,28 +128,28 @@ func (r *run) agree(t *testing.T) {
 	}
 }
 
-// elect has the coordinators' topic made, which the first search for a coordinator does.
+// elect triggers the creation of the coordinator topic with a FindCoordinator request.
 func (r *run) elect() {
 	l := r.lane("coordinator")
 	defer l.close()
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey = "anybody"
-	l.both(func(_ int, s *side) { s.exchange(mainConn, req, 2, nil, patience) })
+	l.both(func(_ int, s *side) { s.exchange(mainConn, req, 2, nil, responseTimeout) })
 	l.settle("__consumer_offsets", 1)
 	l.both(func(_ int, s *side) {
 		ids := kmsg.NewPtrInitProducerIDRequest()
 		ids.TransactionTimeoutMillis = 60000
 		for range 500 {
-			if o := s.exchange(mainConn, ids, 0, nil, patience); topError(o.resp) != 14 {
+			if o := s.exchange(mainConn, ids, 0, nil, responseTimeout); topError(o.resp) != 14 {
 				return
 			}
-			l.pause() // the first block of producer ids is on its way
+			l.pause() // wait for the first producer ID block
 		}
 	})
 	describe := describeGroups("anybody")
 	l.both(func(_ int, s *side) {
 		for range 500 {
-			o := s.exchange(mainConn, describe, 0, nil, patience)
+			o := s.exchange(mainConn, describe, 0, nil, responseTimeout)
 			if o.resp != nil && nestedErrors(o.resp)[0] == 0 {
 				return
 			}
@@ -158,10 +158,10 @@ func (r *run) elect() {
 	})
 }
 
-// alone are the APIs whose answers tell of what other lanes do; their lanes run by themselves.
+// alone lists the APIs whose responses depend on other lanes, and which therefore run serially.
 var alone = map[int16]bool{3: true, 16: true, 32: true, 35: true, 48: true, 74: true, 75: true}
 
-// everything runs the scenarios and then, for each key and version, valid, odd and malformed requests.
+// everything runs the scenarios, then valid, mutated and malformed requests for each key and version.
 func (r *run) everything() {
 	var first, then []func()
 	add := func(apart bool, fn func()) {
@@ -181,7 +181,7 @@ func (r *run) everything() {
 	}
 	r.inTurn(first)
 	r.atOnce(then)
-	// What the scenarios sent counts too, and is often odd.
+	// Scenario requests count towards coverage too, and many of them fail by design.
 	first, then = nil, nil
 	for _, key := range NodeKeys {
 		if _, ok := r.versions[key]; ok {
@@ -221,9 +221,9 @@ const workers = 5
 // scenario is a script of requests that belong together.
 type scenario struct {
 	name  string
-	needs []int16 // keys
+	needs []int16 // required API keys
 	alone bool
-	turns int // how often it is played, with other versions each time
+	turns int // number of runs, each with random versions
 	play  func(l *lane)
 }
 
@@ -260,7 +260,7 @@ func (r *run) timed(name string, fn func(l *lane)) {
 	}
 }
 
-// broke keeps the panic of one lane: the others go on.
+// broke records a lane's panic so that the other lanes continue.
 func (r *run) broke(what string) {
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
@@ -269,10 +269,10 @@ func (r *run) broke(what string) {
 
 var errLate = errors.New("out of time")
 
-// late says that the run has taken long enough.
+// late reports whether the run has exceeded its time budget.
 func (r *run) late() bool { return time.Since(r.began) > 215*time.Second }
 
-// generate does something for each version of one key.
+// generate calls each for every version of an API.
 func (r *run) generate(key int16, what string, each func(l *lane, f *fixture, key, version int16)) {
 	r.timed(kmsg.NameForKey(key)+what, func(l *lane) {
 		f := l.fixture()
@@ -282,7 +282,7 @@ func (r *run) generate(key int16, what string, each func(l *lane, f *fixture, ke
 	})
 }
 
-// fill sends valid, odd and damaged requests of one version.
+// fill sends valid, mutated and malformed requests of one version.
 func (l *lane) fill(f *fixture, key, version int16) {
 	for i := range 36 {
 		req := generators[key](l, f, version)
@@ -301,7 +301,7 @@ func (l *lane) fill(f *fixture, key, version int16) {
 	}
 }
 
-// topUp brings one version to its figures.
+// topUp sends requests until a version meets the coverage thresholds.
 func (l *lane) topUp(f *fixture, key, version int16) {
 	for range 400 {
 		figures := l.coverage.of(key, version)
@@ -316,9 +316,9 @@ func (l *lane) topUp(f *fixture, key, version int16) {
 	}
 }
 
-// finish waits until both servers show what a request has changed, of what both have changed alike.
+// finish waits until the changes that succeeded on both servers are visible on both.
 func (l *lane) finish(got sent) {
-	done := map[string]int{} // by topic, how many servers say so
+	done := map[string]int{} // number of servers that changed each topic
 	for _, o := range got.outcomes {
 		for _, name := range changedTopics(o.resp) {
 			done[name]++
@@ -348,7 +348,7 @@ func (l *lane) finish(got sent) {
 	}
 }
 
-// changedTopics are the topics that an answer says were made, changed or deleted.
+// changedTopics returns the topics that a response reports as created, changed or deleted.
 func changedTopics(resp kmsg.Response) (names []string) {
 	switch resp := resp.(type) {
 	case *kmsg.CreateTopicsResponse:
@@ -374,7 +374,7 @@ func changedTopics(resp kmsg.Response) (names []string) {
 	return slices.Compact(names)
 }
 
-// sendOdd sends a request that may be left without an answer.
+// sendOdd sends a mutated request, which may get no response.
 func (l *lane) sendOdd(version int16, req kmsg.Request) sent {
 	if p, ok := req.(*kmsg.ProduceRequest); ok && p.Acks == 0 {
 		return l.quiet(version, req)
@@ -384,12 +384,12 @@ func (l *lane) sendOdd(version int16, req kmsg.Request) sent {
 	return got
 }
 
-// declined says that a server has answered, and done nothing.
+// declined reports whether a server responded without applying the request.
 func declined(o outcome) bool {
 	return o.fate == answered && !slices.Contains(nestedErrors(o.resp), 0)
 }
 
-// startOver goes on with other topics when the two servers may have stored different things in these.
+// startOver switches to new topics if the servers' logs may have diverged.
 func (l *lane) startOver(f *fixture, got sent) {
 	p, silent := got.req.(*kmsg.ProduceRequest)
 	silent = silent && p.Acks == 0

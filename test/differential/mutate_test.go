@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// odd changes a few fields of a request, so that it can still be laid out: other names, ids of nobody, numbers that make
-// no sense, empty and null, and the same entry twice.
+// odd mutates a few fields of a request, keeping it encodable. It uses unknown names and IDs, extreme numbers, empty
+// and null values, and duplicate entries.
 func (l *lane) odd(req kmsg.Request) kmsg.Request {
 	out := (&ids{}).copy(req)
 	for range 1 + l.rng.IntN(2) {
@@ -29,7 +29,7 @@ func (l *lane) odd(req kmsg.Request) kmsg.Request {
 	return out
 }
 
-// copy is a deep copy that leaves symbols alone.
+// copy returns a deep copy without resolving symbols.
 func (s *ids) copy(req kmsg.Request) kmsg.Request {
 	return deep(reflect.ValueOf(req).Elem()).Addr().Interface().(kmsg.Request)
 }
@@ -88,11 +88,11 @@ func fieldsOf(v reflect.Value, name string, found *[]place) {
 
 var strangeNames = []string{"", ".", "..", "nobody-made-this", "a b", "umlaut-\u00fc", "\u65e5\u672c\u8a9e", "emoji-\U0001f642", "slash/slash", "__consumer_offsets", "__transaction_state", "__cluster_metadata", strings.Repeat("x", 249), strings.Repeat("x", 250), "colon:colon", "UPPER"}
 
-// strangeName picks one. Where a group or topic of that name may come into being, it is one that no other lane uses.
+// strangeName picks an unusual name. If the request could create a group or topic, the name is unique to the lane.
 func (l *lane) strangeName(key int16, field string) string {
 	name := pick(l, strangeNames...)
 	if strings.HasPrefix(name, "__") && slices.Contains([]int16{1, 2, 20, 23, 37}, key) {
-		// What all lanes write is not compared; without its topic, or with one that has grown, a coordinator would not know its groups.
+		// Avoid the internal topic: all lanes write to it, and deleting or expanding it would break the coordinator.
 		name = "no-such-topic"
 	}
 	if strings.HasPrefix(field, "Group") && name != "" {
@@ -105,7 +105,7 @@ func (l *lane) strangeName(key int16, field string) string {
 	return name
 }
 
-// left alone: what would make a server wait, or say too much.
+// leftAlone lists the fields that are not mutated, because that would cause long waits or huge responses.
 var leftAlone = map[string]bool{"MaxWaitMillis": true, "TimeoutMillis": true, "RebalanceTimeoutMillis": true, "TransactionTimeoutMillis": false}
 
 func (l *lane) bend(key int16, p place) {
@@ -124,9 +124,9 @@ func (l *lane) bend(key int16, p place) {
 		huge := pick[int64](l, 1<<31-1, 1000000)
 		switch {
 		case key == 19:
-			huge = 20000 // more partitions than one request may ask for
+			huge = 20000 // above the per-request partition limit
 		case key == 37:
-			huge = 9 // there, no bound protects a server
+			huge = 9 // no server-side limit applies here
 		}
 		v.SetInt(pick(l, -2, -1, 0, 1, 2, 7, huge, -1<<31))
 	case reflect.Int64:
@@ -174,15 +174,15 @@ func (l *lane) bend(key int16, p place) {
 	}
 }
 
-// damage is one way to break the bytes of a request. It returns the bytes to send.
+// damage is one way to corrupt an encoded request.
 type damage struct {
 	name   string
-	stub   bool // not a whole frame
-	shifts bool // what follows is read as something else
+	stub   bool // the frame is incomplete
+	shifts bool // later fields are misaligned
 	apply  func(l *lane, b []byte, req kmsg.Request, counts []int, at float64) []byte
 }
 
-// body is where a request's own bytes begin in its frame.
+// body returns the offset of the request body in a frame.
 func body(b []byte, req kmsg.Request) int {
 	client := clientID
 	head := wire.AppendRequestHeader(nil, req.Key(), req.GetVersion(), 0, &client, req.IsFlexible())
@@ -225,7 +225,7 @@ var damages = []damage{
 	}},
 }
 
-// miscount changes the last byte, or the whole, of the count of a string or collection.
+// miscount overwrites all of a string or array length, or its last byte.
 func (l *lane) miscount(b []byte, req kmsg.Request, counts []int, at float64, to uint32) []byte {
 	if len(counts) == 0 {
 		return resize(b[:body(b, req)])
@@ -241,7 +241,7 @@ func (l *lane) miscount(b []byte, req kmsg.Request, counts []int, at float64, to
 	case flexible && to == 0xffffffff:
 		b[pos] = 0
 	case flexible:
-		// A varint of five bytes in the place of one.
+		// Replace a one-byte varint with a five-byte one.
 		v := binary.AppendUvarint(nil, uint64(to))
 		b = append(b[:pos:pos], append(v, b[pos+1:]...)...)
 	case pos >= body(b, req)+3 && b[pos-1] == 0 && b[pos-2] == 0 && b[pos-3] == 0:
@@ -255,7 +255,7 @@ func (l *lane) miscount(b []byte, req kmsg.Request, counts []int, at float64, to
 	return resize(b)
 }
 
-// countsOf finds the last byte of each count in a request's body, by letting each collection and string grow by one.
+// countsOf locates the last byte of each length field by growing each array and string by one.
 func countsOf(req kmsg.Request) (at []int) {
 	whole := req.AppendTo(nil)
 	grown := (&ids{}).copy(req)
@@ -288,9 +288,9 @@ func countsOf(req kmsg.Request) (at []int) {
 	return at
 }
 
-// malformed sends a damaged request to both servers.
+// malformed sends a corrupted request to both servers.
 func (l *lane) malformed(version int16, req kmsg.Request) sent {
-	switch req := req.(type) { // where a shifted byte could ask for a thousand partitions
+	switch req := req.(type) { // a shifted byte could request a thousand partitions
 	case *kmsg.CreatePartitionsRequest:
 		req.Topics[0].Topic = "no-such-topic"
 	case *kmsg.CreateTopicsRequest:
@@ -303,7 +303,7 @@ func (l *lane) malformed(version int16, req kmsg.Request) sent {
 	}
 	resolved := l.resolved(req, version)
 	if d.shifts {
-		// Both get the same bytes, with ids of nobody: ids of their own would not be read alike in another place.
+		// Send identical bytes with unknown IDs, since server-specific IDs would be misread differently once shifted.
 		for i := range resolved {
 			resolved[i] = newIDs().resolve(reflect.ValueOf(req).Elem()).Addr().Interface().(kmsg.Request)
 		}

@@ -28,7 +28,7 @@ func batch(opts record.BuilderOptions, records ...rec) []byte {
 	return b.Bytes()
 }
 
-// plain is a batch of n records from a timestamp on, one ms apart.
+// plain returns a batch of n records with timestamps from, from+1 and so on.
 func plain(n int, from int64) []byte { return batch(record.BuilderOptions{}, some(n, from)...) }
 
 func some(n int, from int64) []rec {
@@ -39,7 +39,7 @@ func some(n int, from int64) []rec {
 	return records
 }
 
-// idempotent is a batch of n records of a producer.
+// idempotent returns a batch of n records from an idempotent producer.
 func idempotent(id int64, epoch int16, sequence int32, n int) []byte {
 	return batch(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}}, some(n, stamp+int64(sequence))...)
 }
@@ -76,7 +76,7 @@ func put64(b []byte, at int, v int64) []byte {
 	return b
 }
 
-// resealed has the CRC of what it holds now.
+// resealed recomputes a batch's CRC.
 func resealed(b []byte) []byte {
 	binary.BigEndian.PutUint32(b[atCRC:], checksum(b))
 	return b

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sends the same requests to Apache Kafka and to Stele, and compares the answers; see README.md.
+# Sends the same requests to Apache Kafka and to Stele, and compares the responses; see README.md.
 #
 #   test/differential/run.sh [go test arguments]
 #
@@ -8,5 +8,5 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
 ../interop/install.sh
-# Without a package argument go test shows the table of a green run as well.
+# Without a package argument go test prints the coverage table even if the run passes.
 exec "${GO:-go}" test -vet=off -tags interop -count=1 -timeout 15m "$@"

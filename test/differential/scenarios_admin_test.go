@@ -27,7 +27,7 @@ func init() {
 }
 
 func apiVersionsPlay(l *lane) {
-	ask := func(version int16, change func(*kmsg.ApiVersionsRequest)) {
+	request := func(version int16, change func(*kmsg.ApiVersionsRequest)) {
 		req := kmsg.NewPtrApiVersionsRequest()
 		req.ClientSoftwareName, req.ClientSoftwareVersion = "some-client", "1.2.3"
 		if change != nil {
@@ -36,16 +36,16 @@ func apiVersionsPlay(l *lane) {
 		l.do(version, req)
 	}
 	for v := int16(0); v <= l.versions[18][1]; v++ {
-		ask(v, nil)
+		request(v, nil)
 	}
 	for _, name := range []string{"", "sp ace", "a.b-c", "-a", "a-", ".a", "\u00fc", "UPPER", strings.Repeat("n", 300), "under_score"} {
-		ask(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = name })
-		ask(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareVersion = name })
+		request(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareName = name })
+		request(l.version(18, 3), func(r *kmsg.ApiVersionsRequest) { r.ClientSoftwareVersion = name })
 	}
 	if l.versions[18][1] >= 5 {
 		for _, node := range []int32{-1, 1, 0, 2, -2} {
 			for _, cluster := range []*string{nil, ptr(clusterSymbol), ptr(""), ptr("another-cluster-000000")} {
-				ask(5, func(r *kmsg.ApiVersionsRequest) { r.NodeID, r.ClusterID = node, cluster })
+				request(5, func(r *kmsg.ApiVersionsRequest) { r.NodeID, r.ClusterID = node, cluster })
 			}
 		}
 	}
@@ -60,21 +60,21 @@ func apiVersionsPlay(l *lane) {
 }
 
 func clusterPlay(l *lane) {
-	ask := func(change func(*kmsg.DescribeClusterRequest)) {
+	request := func(change func(*kmsg.DescribeClusterRequest)) {
 		req := kmsg.NewPtrDescribeClusterRequest()
 		change(req)
 		l.do(l.version(60), req)
 	}
 	for _, kind := range []int8{0, 1, 2, 3, -1} {
-		ask(func(r *kmsg.DescribeClusterRequest) { r.EndpointType = kind })
-		ask(func(r *kmsg.DescribeClusterRequest) {
+		request(func(r *kmsg.DescribeClusterRequest) { r.EndpointType = kind })
+		request(func(r *kmsg.DescribeClusterRequest) {
 			r.EndpointType, r.IncludeClusterAuthorizedOperations, r.IncludeFencedBrokers = kind, true, true
 		})
 	}
 }
 
 func quorumPlay(l *lane) {
-	ask := func(topics ...any) {
+	request := func(topics ...any) {
 		req := kmsg.NewPtrDescribeQuorumRequest()
 		for i := 0; i < len(topics); i += 2 {
 			t := kmsg.NewDescribeQuorumRequestTopic()
@@ -84,15 +84,15 @@ func quorumPlay(l *lane) {
 		}
 		l.do(l.version(55), req)
 	}
-	ask()
-	ask("__cluster_metadata", 0)
-	ask("__cluster_metadata", 1)
-	ask("__cluster_metadata", -1)
-	ask("no-such-topic", 0)
-	ask("", 0)
-	ask("__cluster_metadata", 0, "__cluster_metadata", 0)
-	ask("__cluster_metadata", 0, "no-such-topic", 0)
-	ask("__cluster_metadata", 0)
+	request()
+	request("__cluster_metadata", 0)
+	request("__cluster_metadata", 1)
+	request("__cluster_metadata", -1)
+	request("no-such-topic", 0)
+	request("", 0)
+	request("__cluster_metadata", 0, "__cluster_metadata", 0)
+	request("__cluster_metadata", 0, "no-such-topic", 0)
+	request("__cluster_metadata", 0)
 }
 
 func featuresPlay(l *lane) {
@@ -125,7 +125,7 @@ func featuresPlay(l *lane) {
 		}
 		for _, name := range []string{"no.such", "", "kraft.version", "METADATA.VERSION"} {
 			if v == 0 && name == "kraft.version" {
-				continue // Kafka would do it, for good
+				continue // Kafka would apply this permanently
 			}
 			for _, level := range []int16{0, 1, 2} {
 				update(v, v > 0, to(name, max(level, 1), 1))
@@ -143,7 +143,7 @@ func featuresPlay(l *lane) {
 
 func logDirsPlay(l *lane) {
 	f := l.fixture()
-	ask := func(topics ...any) {
+	request := func(topics ...any) {
 		req := kmsg.NewPtrDescribeLogDirsRequest()
 		for i := 0; i < len(topics); i += 2 {
 			t := kmsg.NewDescribeLogDirsRequestTopic()
@@ -152,12 +152,12 @@ func logDirsPlay(l *lane) {
 		}
 		l.do(l.version(35), req)
 	}
-	ask()
-	ask(f.one, []int32{0})
-	ask(f.three, []int32{2, 0, 0}, f.one, []int32{0})
-	ask(f.three, []int32{})
-	ask(f.three, []int32{9}, "no-such-topic", []int32{0}, "", []int32{0})
-	ask(f.one, []int32{0}, f.one, []int32{0})
+	request()
+	request(f.one, []int32{0})
+	request(f.three, []int32{2, 0, 0}, f.one, []int32{0})
+	request(f.three, []int32{})
+	request(f.three, []int32{9}, "no-such-topic", []int32{0}, "", []int32{0})
+	request(f.one, []int32{0}, f.one, []int32{0})
 	none := kmsg.NewPtrDescribeLogDirsRequest()
 	none.Topics = []kmsg.DescribeLogDirsRequestTopic{}
 	l.do(l.version(35), none)
@@ -264,7 +264,7 @@ func resourcesPlay(l *lane) {
 
 func topicPartitionsPlay(l *lane) {
 	f := l.fixture()
-	ask := func(limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string) {
+	request := func(limit int32, cursor *kmsg.DescribeTopicPartitionsRequestCursor, topics ...string) {
 		req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 		req.ResponsePartitionLimit, req.Cursor = limit, cursor
 		for _, name := range topics {
@@ -279,22 +279,22 @@ func topicPartitionsPlay(l *lane) {
 		c.Topic, c.Partition = topic, partition
 		return &c
 	}
-	ask(2000, nil)
+	request(2000, nil)
 	for _, limit := range []int32{1, 2, 3, 4, 5, 2000, 2001, 0, -1} {
-		ask(limit, nil, f.three, f.one, f.growing)
+		request(limit, nil, f.three, f.one, f.growing)
 	}
-	ask(2000, nil, f.three, f.three)
-	ask(2000, nil, strangeNames...)
-	ask(2000, nil, "no-such-topic", f.one)
+	request(2000, nil, f.three, f.three)
+	request(2000, nil, strangeNames...)
+	request(2000, nil, "no-such-topic", f.one)
 	for _, name := range []string{f.one, f.three, f.growing, "", "zzzz", "aaaa", "bad name"} {
 		for _, p := range []int32{0, 1, 3, -1, -2} {
-			ask(2, at(name, p), f.one, f.three, f.growing)
+			request(2, at(name, p), f.one, f.three, f.growing)
 		}
-		ask(3, at(name, 0))
+		request(3, at(name, 0))
 	}
 }
 
-// framesPlay breaks what stands before the request.
+// framesPlay sends malformed frames and request headers.
 func framesPlay(l *lane) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	send := func(b []byte, key, version int16) {
@@ -326,10 +326,10 @@ func framesPlay(l *lane) {
 		size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xff), size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0xff, 0xfe), size(10, 0, 18, 0, 0, 0, 0, 0, 77, 0x7f, 0xff), []byte("GET / HTTP/1.1\r\nHost: here\r\n\r\n"), {0x16, 3, 1, 0, 200, 1, 0, 0}} {
 		send(b, 18, 0)
 	}
-	// A name that is no UTF-8.
+	// A name that is not valid UTF-8.
 	broken := describeGroups("broken-\xff")
 	l.bytes(5, broken, true, func(int) []byte { return frame(broken, 5, 77, &clientID) }, (*side).raw)
-	// No client id, an empty one, one that is no UTF-8.
+	// Null, empty, invalid UTF-8 and very long client IDs.
 	for _, id := range []*string{nil, ptr(""), ptr("\xff\xfe"), ptr(strings.Repeat("c", 30000))} {
 		b := frame(kmsg.NewPtrApiVersionsRequest(), 0, 77, id)
 		l.bytes(0, req, false, func(int) []byte { return append([]byte{}, b...) }, (*side).raw)
@@ -340,7 +340,7 @@ func framesPlay(l *lane) {
 	}
 }
 
-// tagsPlay puts unknown tagged fields into the header and the body of every flexible version: they are to be skipped.
+// tagsPlay adds unknown tagged fields, which must be skipped, to the header and body of every flexible version.
 func tagsPlay(l *lane) {
 	f := l.fixture()
 	for _, key := range NodeKeys {
@@ -350,7 +350,7 @@ func tagsPlay(l *lane) {
 		}
 		for v := served[0]; v <= served[1]; v++ {
 			req := generators[key](l, f, v)
-			if req.SetVersion(v); !req.IsFlexible() || refused(key, v) {
+			if req.SetVersion(v); !req.IsFlexible() || rejected(key, v) {
 				continue
 			}
 			resolved := l.resolved(req, v)
@@ -358,7 +358,7 @@ func tagsPlay(l *lane) {
 				head := frame(resolved[i], v, 77, &clientID)
 				at := body(head, resolved[i])
 				tags := []byte{2, 50, 3, 'a', 'b', 'c', 100, 0}
-				// The header's tags are its last byte, the body's are the request's last.
+				// The tag counts are the last bytes of the header and of the body.
 				b := append(append(append([]byte{}, head[:at-1]...), tags...), head[at:len(head)-1]...)
 				return resize(append(b, tags...))
 			}, (*side).raw)

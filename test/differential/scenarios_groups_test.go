@@ -89,7 +89,7 @@ func joinPlay(l *lane) {
 		req.ProtocolType, req.Protocol = p[0], p[1]
 		l.do(l.version(14, 5), req)
 	}
-	// Joins that cannot be.
+	// Invalid joins.
 	for _, change := range []func(*kmsg.JoinGroupRequest){
 		func(r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 },
 		func(r *kmsg.JoinGroupRequest) { r.SessionTimeoutMillis = 1 << 30 },
@@ -117,7 +117,7 @@ func joinPlay(l *lane) {
 		change(req)
 		l.do(l.version(11), req)
 	}
-	// Again as the same member: at once, in a next generation where something changed.
+	// Rejoining completes immediately, with a new generation if anything changed.
 	again := joinRequest(m.group, member(m.symbol), v)
 	l.do(l.version(11), again)
 	l.do(l.version(12), heartbeat(m.group, member(m.symbol), 1, nil))
@@ -145,7 +145,7 @@ func joinPlay(l *lane) {
 	l.do(l.version(13), leave(m.group, member(next.symbol), "nobody", member(next.symbol)))
 	l.do(l.version(42), deleteGroups(m.group, l.fresh("never-was")))
 	l.do(l.version(15), describeGroups(m.group))
-	// A member that has its id and never comes.
+	// A pending member that never joins.
 	if v >= 4 {
 		group := l.fresh("pending")
 		l.do(v, joinRequest(group, "", v))
@@ -153,7 +153,7 @@ func joinPlay(l *lane) {
 		l.do(l.version(42), deleteGroups(group))
 		l.do(l.version(12), heartbeat(group, member(group), 0, nil))
 	}
-	// A member that has its id, and comes as a static one.
+	// A pending member that joins as a static member.
 	confused := l.fresh("confused")
 	for _, instance := range []*string{nil, ptr("static"), nil} {
 		req := joinRequest(confused, member(confused), 0)
@@ -177,7 +177,7 @@ func deleteGroups(groups ...string) *kmsg.DeleteGroupsRequest {
 	return req
 }
 
-// rebalancePlay has a second member come and go.
+// rebalancePlay adds and removes a second member.
 func rebalancePlay(l *lane) {
 	a := l.joined(l.version(11))
 	b := &membership{group: a.group, symbol: a.group + "/b"}
@@ -190,7 +190,7 @@ func rebalancePlay(l *lane) {
 		req = joinRequest(a.group, member(b.symbol), v)
 	}
 	waiting := l.send("second", v, req)
-	// The first member learns by its heartbeat; it may be a moment until the second has joined.
+	// Send heartbeats until the second join has started a rebalance.
 	l.until(func() bool {
 		got := l.attempt(mainConn, l.version(12), heartbeat(a.group, member(a.symbol), 1, nil))
 		return got.ok()
@@ -218,10 +218,10 @@ func rebalancePlay(l *lane) {
 	l.await(follower)
 	l.do(l.version(15), describeGroups(a.group))
 	l.on("second", l.version(12), heartbeat(b.group, member(b.symbol), 2, nil))
-	// The follower joins again as it is: an answer at once, no rebalance.
+	// An unchanged follower rejoins without a rebalance.
 	l.on("second", l.version(11), joinRequest(b.group, member(b.symbol), v))
 	l.do(l.version(12), heartbeat(a.group, member(a.symbol), 2, nil))
-	// The second leaves; the first learns.
+	// The second member leaves, which starts another rebalance.
 	l.on("second", l.version(13), leave(b.group, member(b.symbol)))
 	l.do(l.version(12), heartbeat(a.group, member(a.symbol), 2, nil))
 	l.do(l.version(11), joinRequest(a.group, member(a.symbol), v))
@@ -233,7 +233,7 @@ func rebalancePlay(l *lane) {
 	l.do(l.version(15), describeGroups(a.group))
 }
 
-// until waits until a thing is no longer so.
+// until polls while so returns true.
 func (l *lane) until(so func() bool) {
 	for i := 0; i < 50 && so(); i++ {
 		l.pause()
@@ -430,7 +430,7 @@ func offsetsPlay(l *lane) {
 	l.do(l.version(42), deleteGroups(group, group, l.fresh("never-was"), ""))
 	l.do(l.version(42), deleteGroups())
 	fetch(l.version(9, 2), of(group, nil))
-	// The topic goes, and its offsets with it.
+	// Deleting the topic deletes its offsets.
 	commit(l.version(8), func(r *kmsg.OffsetCommitRequest) { addCommit(r, other, 0, 12); addCommit(r, topic, 0, 3) })
 	l.finish(l.do(l.version(20), deleteRequest(other, false)))
 	fetch(l.version(9, 2, 9), of(group, nil))

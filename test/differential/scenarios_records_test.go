@@ -33,7 +33,7 @@ func producePlay(l *lane) {
 	l.createTopic(wide, 3)
 	const partitions = 80
 	l.createTopic(many, partitions)
-	// What either stores is followed in another partition: whether one is stored says nothing about the next.
+	// Move to another partition after either server stores a batch, to keep the cases independent.
 	next, sends := int32(0), 0
 	send := func(records []byte) {
 		got := l.do(l.version(0, 3), produceRequest(-1, many, next, records))
@@ -63,10 +63,10 @@ func producePlay(l *lane) {
 		l.do(v, produceRequest(-1, topic, 0, plain(1, stamp)))
 		l.quiet(v, produceRequest(0, topic, 0, plain(1, stamp)))
 	}
-	// What is not a batch, or a broken one.
+	// Missing and malformed batches.
 	good := func() []byte { return plain(3, stamp) }
 	if strings.HasSuffix(l.name, "/0") {
-		send(nil) // Kafka never answers that
+		send(nil) // Kafka never responds to this
 	}
 	send([]byte{})
 	send([]byte{1, 2, 3})
@@ -114,7 +114,7 @@ func producePlay(l *lane) {
 	send(resealed(put32(good(), atSequence, 5)))
 	send(resealed(put16(good(), atProducerE, 3)))
 	send(record.NewControlBatch(stamp, record.ControlRecord{Type: record.ControlType(0)}))
-	// Bodies: a broken record inside a good batch.
+	// Malformed records inside a valid batch.
 	inner := func(change func(body []byte) []byte) {
 		b := good()
 		b = append(b[:record.HeaderSize:record.HeaderSize], change(append([]byte{}, b[record.HeaderSize:]...))...)
@@ -130,7 +130,7 @@ func producePlay(l *lane) {
 		inner(func(b []byte) []byte { b[i]++; return b })
 	}
 	inner(func(b []byte) []byte { b[3] = 2; return b }) // the first record's offset delta
-	// Compressed rubbish.
+	// Invalid compressed data.
 	for codec := int16(1); codec <= 4; codec++ {
 		send(resealed(put16(good(), atAttributes, codec)))
 		z := batch(record.BuilderOptions{Codec: record.Codec(codec)}, some(5, stamp)...)
@@ -141,7 +141,7 @@ func producePlay(l *lane) {
 		z = batch(record.BuilderOptions{Codec: record.Codec(codec)}, some(5, stamp)...)
 		send(resealed(put32(put32(z, atCount, 6), atLastDelta, 5)))
 	}
-	// Records with nothing in them, with headers, with strange times.
+	// Empty records, headers and unusual timestamps.
 	send(batch(plainOptions, rec{stamp: stamp}, rec{stamp: stamp, key: []byte{}, value: []byte{}}))
 	send(batch(plainOptions, rec{stamp: stamp, headers: []record.Header{{Key: []byte("h"), Value: nil}, {Key: []byte(""), Value: []byte{}}}}))
 	send(batch(plainOptions, rec{stamp: -1}))
@@ -151,7 +151,7 @@ func producePlay(l *lane) {
 	send(batch(plainOptions, rec{stamp: math.MaxInt64 - 10}))
 	send(batch(plainOptions, rec{stamp: stamp, value: make([]byte, 1<<20)}))
 	send(batch(record.BuilderOptions{Codec: record.Gzip}, rec{stamp: stamp, value: make([]byte, 1<<20)}))
-	// Several topics and partitions: each fails by itself; the same partition twice.
+	// Independent partition failures and duplicate partitions.
 	for range 4 {
 		req := produceRequest(-1, wide, 0, plain(1, stamp))
 		addProduce(req, wide, 1, bad)
@@ -165,7 +165,7 @@ func producePlay(l *lane) {
 		addProduce(req, "__cluster_metadata", 0, plain(2, stamp))
 		l.do(l.version(0, 3), req)
 	}
-	twice := l.fresh("twice") // the two store different things there
+	twice := l.fresh("twice") // the servers' logs will differ
 	l.createTopic(twice, 3)
 	beside := l.fresh("beside")
 	l.createTopic(beside, 6)
@@ -185,7 +185,7 @@ func producePlay(l *lane) {
 	req = produceRequest(-1, wide, 0, plain(1, stamp))
 	req.Topics[0].Partitions = nil
 	l.do(l.version(0, 3), req)
-	// Transactions that nobody has begun.
+	// Transactions that were never started.
 	req = produceRequest(-1, wide, 0, plain(1, stamp))
 	req.TransactionID = ptr("nobody")
 	l.do(l.version(0, 3), req)
@@ -198,11 +198,11 @@ func producePlay(l *lane) {
 	l.do(l.version(0, 3), req)
 	req.TimeoutMillis = 0
 	l.do(l.version(0, 3), req)
-	// What is there after all that.
+	// Compare the resulting logs.
 	l.do(l.version(1, 10), fetchRequest(fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{wide, 2, 0}))
 }
 
-// produceSettingsPlay sends records to topics whose settings judge or change them.
+// produceSettingsPlay produces to topics whose configs validate or rewrite records.
 func produceSettingsPlay(l *lane) {
 	for _, s := range [][]string{
 		{"message.timestamp.type", "LogAppendTime"},
@@ -258,25 +258,25 @@ func idempotencePlay(l *lane) {
 		l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(id, epoch, sequence, n)))
 	}
 	send(topic, id, 0, 0, 2)
-	send(topic, id, 0, 0, 2) // again
+	send(topic, id, 0, 0, 2) // duplicate
 	send(topic, id, 0, 2, 1)
 	send(topic, id, 0, 3, 1)
 	send(topic, id, 0, 4, 1)
 	send(topic, id, 0, 5, 1)
 	send(topic, id, 0, 6, 1)
 	send(topic, id, 0, 3, 1)  // one of the last five
-	send(topic, id, 0, 0, 2)  // no longer
-	send(topic, id, 0, 6, 2)  // begins like one of them
+	send(topic, id, 0, 0, 2)  // older than the last five
+	send(topic, id, 0, 6, 2)  // partial overlap
 	send(topic, id, 0, 9, 1)  // a gap
-	send(topic, id, 0, 1, 1)  // long past
-	send(topic, id, 0, 7, 1)  // goes on
+	send(topic, id, 0, 1, 1)  // old sequence
+	send(topic, id, 0, 7, 1)  // next sequence
 	send(topic, id, 2, 5, 1)  // a new epoch that does not begin at 0
 	send(topic, id, 1, 0, 1)  // a new epoch
-	send(topic, id, 0, 8, 1)  // the old one
-	send(topic, id, 1, 1, 1)  // goes on
+	send(topic, id, 0, 8, 1)  // stale epoch
+	send(topic, id, 1, 1, 1)  // next sequence
 	send(topic, id, 1, -1, 1) // no sequence
 	send(topic, id, -1, 0, 1) // no epoch
-	send(other, id, 1, 7, 1)  // not from 0 where the producer is new
+	send(other, id, 1, 7, 1)  // unknown producer, nonzero sequence
 	send(other, id, 1, 8, 1)
 	send(other, 700000+int64(l.rng.IntN(1000)), 0, 3, 1)
 	send(other, 800000+int64(l.rng.IntN(1000)), 5, 0, 1)
@@ -355,7 +355,7 @@ func fetchPlay(l *lane) {
 	elsewhere := fetchRequest(fetchAt{topic, 0, 0})
 	elsewhere.ReplicaState.ID = 99
 	l.do(l.version(1, 16), elsewhere)
-	// Unknown and bad ones beside good ones, and the same one twice.
+	// Valid partitions mixed with unknown, invalid and duplicate ones.
 	for range 4 {
 		l.do(l.version(1), fetchRequest(fetchAt{"no-such-topic", 0, 0}, fetchAt{topic, 0, 55}, fetchAt{topic, 1, 0}, fetchAt{topic, -1, 0}, fetchAt{"bad name", 0, 0}, fetchAt{"", 0, 0}, fetchAt{wide, 2, 30}, fetchAt{"__cluster_metadata", 0, 0}))
 		l.do(l.version(1), fetchRequest(fetchAt{topic, 0, 50}, fetchAt{topic, 0, 40}, fetchAt{wide, 0, 30}))
@@ -384,7 +384,7 @@ func sessionsPlay(l *lane) {
 	l.do(9, produceRequest(-1, wide, 0, plain(3, stamp)))
 	v := l.version(1, 7)
 	name := l.fresh("session")
-	ask := func(version int16, id int32, epoch int32, at ...fetchAt) sent {
+	request := func(version int16, id int32, epoch int32, at ...fetchAt) sent {
 		req := fetchRequest(at...)
 		req.SessionID, req.SessionEpoch = id, epoch
 		return l.do(version, req)
@@ -397,59 +397,59 @@ func sessionsPlay(l *lane) {
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 		l.do(version, req)
 	}
-	got := ask(v, 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"no-such-topic", 0, 0})
+	got := request(v, 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"no-such-topic", 0, 0})
 	l.keep("session:"+name, got, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
 	id := session(name)
-	ask(v, id, 1)
-	ask(v, id, 2, fetchAt{topic, 0, 3}, fetchAt{wide, 0, 3})
-	ask(v, id, 3)
+	request(v, id, 1)
+	request(v, id, 2, fetchAt{topic, 0, 3}, fetchAt{wide, 0, 3})
+	request(v, id, 3)
 	l.do(9, produceRequest(-1, topic, 0, plain(2, stamp)))
-	ask(v, id, 4)
-	ask(v, id, 5, fetchAt{topic, 0, 5}, fetchAt{wide, 2, 0})
-	ask(v, id, 6, fetchAt{topic, 0, 99})
-	ask(v, id, 7)
+	request(v, id, 4)
+	request(v, id, 5, fetchAt{topic, 0, 5}, fetchAt{wide, 2, 0})
+	request(v, id, 6, fetchAt{topic, 0, 99})
+	request(v, id, 7)
 	forget(v, id, 8, wide, 2)
 	forget(v, id, 9, wide, 7)
 	forget(v, id, 10, "no-such-topic", 0)
-	ask(v, id, 11, fetchAt{topic, 0, 5}, fetchAt{"bad name", 0, 0})
-	ask(v, id, 11) // an epoch twice
-	ask(v, id, 12)
-	ask(v, id, 14)     // too far
-	ask(v, id, 13)     // and the right one
-	ask(v, id+7777, 1) // nobody's
-	ask(v, 0, 1)       // no session, but an epoch
-	ask(v, 0, -2)      // below the last
-	ask(v, id, -5)     // below zero
-	ask(v, math.MinInt32, -1, fetchAt{topic, 0, 0})
-	ask(v, 99999999, 0) // a new one in place of nobody's
-	other := ask(v, id, 0, fetchAt{topic, 0, 0})
+	request(v, id, 11, fetchAt{topic, 0, 5}, fetchAt{"bad name", 0, 0})
+	request(v, id, 11) // repeated epoch
+	request(v, id, 12)
+	request(v, id, 14)     // skipped epoch
+	request(v, id, 13)     // correct epoch
+	request(v, id+7777, 1) // unknown session
+	request(v, 0, 1)       // no session, but an epoch
+	request(v, 0, -2)      // below the final epoch, -1
+	request(v, id, -5)     // below zero
+	request(v, math.MinInt32, -1, fetchAt{topic, 0, 0})
+	request(v, 99999999, 0) // replaces an unknown session
+	other := request(v, id, 0, fetchAt{topic, 0, 0})
 	l.keep("session:"+name+"b", other, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
-	ask(v, id, 14)
-	ask(v, session(name+"b"), 1, fetchAt{topic, 0, 5})
-	ask(v, session(name+"b"), -1, fetchAt{topic, 0, 0}) // ends it
-	ask(v, session(name+"b"), 2)
+	request(v, id, 14)
+	request(v, session(name+"b"), 1, fetchAt{topic, 0, 5})
+	request(v, session(name+"b"), -1, fetchAt{topic, 0, 0}) // closes the session
+	request(v, session(name+"b"), 2)
 	// From names to ids, and back.
-	third := ask(l.version(1, 7, 12), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0})
+	third := request(l.version(1, 7, 12), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0})
 	l.keep("session:"+name+"c", third, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
-	ask(l.version(1, 13), session(name+"c"), 1)
-	ask(l.version(1, 13), session(name+"c"), 1, fetchAt{topic, 0, 5})
-	ask(l.version(1, 7, 12), session(name+"c"), 2)
-	fourth := ask(l.version(1, 13), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"never-was", 0, 0})
+	request(l.version(1, 13), session(name+"c"), 1)
+	request(l.version(1, 13), session(name+"c"), 1, fetchAt{topic, 0, 5})
+	request(l.version(1, 7, 12), session(name+"c"), 2)
+	fourth := request(l.version(1, 13), 0, 0, fetchAt{topic, 0, 0}, fetchAt{wide, 1, 0}, fetchAt{"never-was", 0, 0})
 	l.keep("session:"+name+"d", fourth, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
-	ask(l.version(1, 13), session(name+"d"), 1)
-	ask(l.version(1, 7, 12), session(name+"d"), 2)
-	// The topic goes away under a session.
+	request(l.version(1, 13), session(name+"d"), 1)
+	request(l.version(1, 7, 12), session(name+"d"), 2)
+	// Delete a topic during a session.
 	gone := l.fresh("gone")
 	l.createTopic(gone, 1)
 	l.do(9, produceRequest(-1, gone, 0, plain(3, stamp)))
-	fifth := ask(v, 0, 0, fetchAt{gone, 0, 0}, fetchAt{topic, 0, 0})
+	fifth := request(v, 0, 0, fetchAt{gone, 0, 0}, fetchAt{topic, 0, 0})
 	l.keep("session:"+name+"e", fifth, func(resp kmsg.Response) int64 { return int64(resp.(*kmsg.FetchResponse).SessionID) })
 	l.finish(l.do(l.version(20), deleteRequest(gone, false)))
-	ask(v, session(name+"e"), 1)
-	ask(v, session(name+"e"), 2)
+	request(v, session(name+"e"), 1)
+	request(v, session(name+"e"), 2)
 	l.createTopic(gone, 1)
-	ask(v, session(name+"e"), 3)
-	ask(v, session(name+"e"), 4)
+	request(v, session(name+"e"), 3)
+	request(v, session(name+"e"), 4)
 }
 
 func listOffsetsPlay(l *lane) {
@@ -512,7 +512,7 @@ func epochsPlay(l *lane) {
 	l.createTopic(topic, 2)
 	l.createTopic(empty, 1)
 	l.do(9, produceRequest(-1, topic, 0, plain(4, stamp)))
-	ask := func(topic string, partition, current, asked int32) {
+	request := func(topic string, partition, current, asked int32) {
 		req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 		req.ReplicaID = pick[int32](l, -1, -2, 1)
 		t := kmsg.NewOffsetForLeaderEpochRequestTopic()
@@ -525,14 +525,14 @@ func epochsPlay(l *lane) {
 	}
 	for _, current := range []int32{-1, 0, 1, -2} {
 		for _, asked := range []int32{-1, 0, 1, -2, math.MaxInt32} {
-			ask(topic, 0, current, asked)
-			ask(empty, 0, current, asked)
+			request(topic, 0, current, asked)
+			request(empty, 0, current, asked)
 		}
 	}
 	for _, name := range []string{"no-such-topic", "", "bad name", "__cluster_metadata"} {
-		ask(name, 0, -1, 0)
+		request(name, 0, -1, 0)
 	}
-	ask(topic, 5, -1, 0)
-	ask(topic, -1, -1, 0)
+	request(topic, 5, -1, 0)
+	request(topic, -1, -1, 0)
 	l.do(l.version(23), kmsg.NewPtrOffsetForLeaderEpochRequest())
 }

@@ -31,7 +31,7 @@ func topicsPlay(l *lane) {
 		return got
 	}
 	good := l.fresh("good")
-	// Good and bad ones in one request fail one by one.
+	// Topics in one request fail independently.
 	create(l.version(19), func(req *kmsg.CreateTopicsRequest) {
 		addCreate(req, good, 2, 1)
 		for _, name := range strangeNames {
@@ -50,7 +50,7 @@ func topicsPlay(l *lane) {
 	})
 	create(l.version(19), func(req *kmsg.CreateTopicsRequest) { addCreate(req, good, 2, 1) })
 	create(l.version(19), func(req *kmsg.CreateTopicsRequest) { addCreate(req, good, 2, 1); req.ValidateOnly = true })
-	// The same name twice, with a good one beside it.
+	// A duplicate name together with a valid topic.
 	twice := l.fresh("twice")
 	create(l.version(19), func(req *kmsg.CreateTopicsRequest) {
 		addCreate(req, twice, 1, 1)
@@ -98,7 +98,7 @@ func topicsPlay(l *lane) {
 		addCreate(req, l.fresh("null"), 1, 1, "retention.ms", "1")
 		req.Topics[0].Configs[0].Value = nil
 	})
-	// More partitions.
+	// CreatePartitions.
 	grow := func(version int16, validate bool, topics ...any) {
 		req := kmsg.NewPtrCreatePartitionsRequest()
 		req.TimeoutMillis, req.ValidateOnly = 20000, validate
@@ -118,7 +118,7 @@ func topicsPlay(l *lane) {
 	grow(l.version(37), false, good, 4, good, 5)
 	grow(l.version(37), false, "", 3, "bad name", 4)
 	grow(l.version(37), false)
-	// The end.
+	// DeleteTopics.
 	del := func(version int16, change func(*kmsg.DeleteTopicsRequest)) {
 		req := kmsg.NewPtrDeleteTopicsRequest()
 		req.TimeoutMillis = 20000
@@ -168,7 +168,7 @@ func assignmentsPlay(l *lane) {
 	assign(-1, -1, []int32{-1})
 	assign(-1, -1, []int32{1}, []int32{1, 2})
 	assign(-1, -1, []int32{1}, []int32{})
-	// Partitions that leave a gap, or come twice.
+	// Non-contiguous and duplicate partition numbers.
 	for _, numbers := range [][]int32{{1}, {0, 2}, {0, 0}, {-1}, {1, 0}} {
 		req := createRequest(l.fresh("gap"), -1, -1)
 		for _, n := range numbers {
@@ -202,7 +202,7 @@ func topicIDsPlay(l *lane) {
 	}
 	l.do(9, produceRequest(-1, name, 0, plain(3, stamp)))
 	l.finish(l.do(l.version(20), deleteRequest(name, false)))
-	ask := func(topic string) {
+	request := func(topic string) {
 		req := kmsg.NewPtrMetadataRequest()
 		t := kmsg.NewMetadataRequestTopic()
 		t.TopicID = topicID(topic)
@@ -211,10 +211,10 @@ func topicIDsPlay(l *lane) {
 		req.Topics[0].Topic = &topic
 		l.do(l.version(3, 10), req)
 	}
-	ask(name)
+	request(name)
 	l.createTopic(name, 1)
-	ask(name)
-	ask(old)
+	request(name)
+	request(old)
 	for _, of := range []string{name, old} {
 		p := produceRequest(-1, name, 0, plain(2, stamp))
 		p.Topics[0].TopicID = topicID(of)
@@ -242,7 +242,7 @@ func topicIDsPlay(l *lane) {
 
 func metadataPlay(l *lane) {
 	f := l.fixture()
-	ask := func(version int16, auto bool, names ...string) {
+	request := func(version int16, auto bool, names ...string) {
 		req := kmsg.NewPtrMetadataRequest()
 		req.AllowAutoTopicCreation = auto
 		req.IncludeTopicAuthorizedOperations, req.IncludeClusterAuthorizedOperations = l.chance(30), l.chance(30)
@@ -254,28 +254,28 @@ func metadataPlay(l *lane) {
 		l.do(version, req)
 	}
 	all := kmsg.NewPtrMetadataRequest()
-	l.do(l.version(3), all) // null: all of them; empty below version 1
+	l.do(l.version(3), all) // all topics: null, or empty in v0
 	none := kmsg.NewPtrMetadataRequest()
 	none.Topics = []kmsg.MetadataRequestTopic{}
 	l.do(l.version(3, 1), none)
 	l.do(0, none)
-	ask(l.version(3), false, f.three, f.one)
-	ask(l.version(3), false, f.one, f.three, f.one)
-	ask(l.version(3, 4), false, l.fresh("missing"), f.one, l.fresh("missing"))
-	ask(l.version(3, 4), false, strangeNames...)
-	ask(l.version(3, 4), true, "bad name", "", "..", strings.Repeat("z", 250))
+	request(l.version(3), false, f.three, f.one)
+	request(l.version(3), false, f.one, f.three, f.one)
+	request(l.version(3, 4), false, l.fresh("missing"), f.one, l.fresh("missing"))
+	request(l.version(3, 4), false, strangeNames...)
+	request(l.version(3, 4), true, "bad name", "", "..", strings.Repeat("z", 250))
 	nothing := kmsg.NewPtrMetadataRequest()
 	nothing.Topics = []kmsg.MetadataRequestTopic{kmsg.NewMetadataRequestTopic()}
 	l.do(l.version(3, 13), nothing)
-	// Made by asking.
+	// Automatic topic creation.
 	auto := l.fresh("auto")
-	ask(l.version(3, 4), true, auto)
+	request(l.version(3, 4), true, auto)
 	l.settle(auto, 1)
-	ask(l.version(3), true, auto)
+	request(l.version(3), true, auto)
 	old := l.fresh("auto")
-	ask(l.version(3, 0, 3), true, old) // versions without the flag always make it
+	request(l.version(3, 0, 3), true, old) // versions without the flag always create
 	l.settle(old, 1)
-	ask(l.version(3), false, old, f.one, auto)
+	request(l.version(3), false, old, f.one, auto)
 	if l.versions[3][1] >= 12 {
 		req := kmsg.NewPtrMetadataRequest()
 		for _, n := range []string{f.one, "never-was"} {
@@ -370,7 +370,7 @@ func configsPlay(l *lane) {
 	alter(change{0, "remote.storage.enable", "true"})
 	alter(change{0, "message.timestamp.type", "LogAppendTime"}, change{1, "message.timestamp.type", nil})
 	alter()
-	// Several resources: each by itself; one of them twice.
+	// Several independent resources, one of them duplicated.
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	addAlter(req, kmsg.ConfigResourceTypeTopic, topic, 0, "retention.ms", ptr("bad"))
 	addAlter(req, kmsg.ConfigResourceTypeTopic, other, 0, "retention.ms", ptr("4000"))
@@ -402,7 +402,7 @@ func configsPlay(l *lane) {
 		l.do(l.version(44), req)
 	}
 	l.do(l.version(32), describeConfigs(16, metrics))
-	// All at once: what is not named goes back to its default.
+	// AlterConfigs resets omitted settings to their defaults.
 	whole := func(kind kmsg.ConfigResourceType, name string, validate bool, settings ...string) {
 		req := kmsg.NewPtrAlterConfigsRequest()
 		req.ValidateOnly = validate

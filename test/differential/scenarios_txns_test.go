@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Transactions at the log: their markers, and what a partition remembers of producers. There is no coordinator on one of
-// the two, and none can be asked on the other for the transaction of a made up producer: so no transaction is open here.
+// These scenarios cover transaction markers and producer state in the log. They use invented producer IDs that no
+// coordinator can verify, so no transaction is ever open.
 
 func init() {
 	scenarios = append(scenarios,
@@ -47,7 +47,7 @@ func init() {
 	readers[61] = true
 }
 
-// anybody is a producer id that neither server gives out, nor any lane has twice.
+// anybody returns a random producer ID outside the range that the servers allocate.
 func (l *lane) anybody() int64 { return 1<<50 + l.rng.Int64N(1<<50) }
 
 func markerOf(id int64, epoch int16, commit bool, topic string, partitions ...int32) kmsg.WriteTxnMarkersRequestMarker {
@@ -88,7 +88,7 @@ func markersPlay(l *lane) {
 		l.do(l.version(27), markersRequest(m))
 		l.do(l.version(61), describeProducers(topic, 0))
 	}
-	// Of a producer that is not known, and then is: epochs and coordinators older, equal and newer.
+	// Start with an unknown producer, then use older, equal and newer producer and coordinator epochs.
 	for _, at := range [][2]int32{{3, 5}, {3, 5}, {3, 4}, {2, 5}, {2, 6}, {4, 5}, {4, 6}, {3, 7}, {math.MaxInt16, 7}, {math.MaxInt16, 7}, {0, 8}} {
 		end(int16(at[0]), at[1], 0)
 	}
@@ -96,7 +96,7 @@ func markersPlay(l *lane) {
 	for _, at := range [][3]int32{{3, 0, 2}, {3, 0, 2}, {3, 1, 1}, {2, 1, 2}, {4, 0, 2}, {4, 1, 2}, {4, 1, 3}, {5, 1, -1}, {5, -1, 0}, {6, math.MaxInt32, 2}} {
 		end(int16(at[0]), at[1], int8(at[2]))
 	}
-	// Of a producer that has written: an older epoch is refused, an equal one keeps its sequences, a newer one begins anew.
+	// For a known producer, an older epoch is rejected, an equal one keeps the sequence, and a newer one resets it.
 	id = l.anybody()
 	send := func(epoch int16, sequence int32) {
 		l.do(l.version(0, 3), produceRequest(-1, topic, 0, idempotent(id, epoch, sequence, 2)))
@@ -116,7 +116,7 @@ func markersPlay(l *lane) {
 	stable := offsetsRequest(topic, -1)
 	stable.IsolationLevel = 1
 	l.do(l.version(2, 2), stable)
-	// Several markers, topics and partitions; what is not there; nothing at all; who cannot be.
+	// Several markers, unknown partitions, empty requests and invalid producers.
 	several := markerOf(l.anybody(), 0, true, wide, 0, 1, 2, 3, -1)
 	addMarked(&several, topic, 0)
 	addMarked(&several, l.fresh("nowhere"), 0, 1)
@@ -129,10 +129,10 @@ func markersPlay(l *lane) {
 	l.do(l.version(27), markersRequest(markerOf(-1, 0, true, wide, 0)))
 	l.do(l.version(27), markersRequest(markerOf(l.anybody(), -1, true, wide, 0)))
 	l.do(l.version(61), describeProducers(wide, 0, 1, 2))
-	apart := l.fresh("apart") // what is written besides one that cannot be differs
+	apart := l.fresh("apart") // an invalid marker makes the logs differ
 	l.createTopic(apart, 1)
 	l.do(l.version(27), markersRequest(markerOf(l.anybody(), -1, true, apart, 0), markerOf(l.anybody(), 0, true, apart, 0)))
-	// A topic that is packed, and one with the server's time.
+	// Compressed, LogAppendTime and compacted topics.
 	for _, settings := range [][]string{{"compression.type", "gzip"}, {"message.timestamp.type", "LogAppendTime"}, {"cleanup.policy", "compact"}} {
 		other := l.fresh("other")
 		l.createTopic(other, 1, settings...)

@@ -16,18 +16,18 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// settings are the same for both servers: short waits, little that is pre-made, and records of the past kept.
+// settings apply to both servers: short delays, small internal topics, and retention of old records.
 var settings = []string{
 	"group.initial.rebalance.delay.ms=0",
 	"offsets.topic.num.partitions=1",
 	"transaction.state.log.num.partitions=1",
 	"log.retention.ms=-1",
-	// Kafka's controller resigns when one of its handlers fails; it need not wait long before it leads again.
+	// Kafka's controller resigns when a handler throws, so make re-election fast.
 	"controller.quorum.election.timeout.ms=50",
 	"controller.quorum.election.backoff.max.ms=50",
 }
 
-// servers starts both.
+// servers starts the servers and returns their addresses.
 func servers(ctx context.Context, t *testing.T, both bool) (addrs [2]string) {
 	if given := os.Getenv("STELE_DIFFERENTIAL_ADDRS"); given != "" {
 		kafka, stele, _ := strings.Cut(given, ",")
@@ -69,7 +69,7 @@ func startStele(ctx context.Context, t *testing.T, path string) string {
 	logPath := filepath.Join(os.TempDir(), "stele-differential-server.log")
 	_ = os.Remove(logPath) // the log of the previous run
 	cmd := exec.Command(path, args...)
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") }) // they would be settings
+	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") }) // read as settings
 	process, err := harness.StartProcess(cmd, logPath)
 	if err != nil {
 		t.Fatal(err)

@@ -16,33 +16,33 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// patience is how long an answer may take that both servers ought to give.
-const patience = 4 * time.Second
+// responseTimeout bounds the wait for an expected response.
+const responseTimeout = 4 * time.Second
 
-// shortPatience is for what Kafka leaves without an answer.
-const shortPatience = 600 * time.Millisecond
+// shortTimeout applies to requests that Kafka never responds to.
+const shortTimeout = 600 * time.Millisecond
 
-// patience is how long to wait for the answer to a request that is whole.
-func (s *side) patience(req kmsg.Request) time.Duration {
+// timeout returns how long to wait for the response to a well-formed request.
+func (s *side) timeout(req kmsg.Request) time.Duration {
 	if s.name != "kafka" {
-		return patience
+		return responseTimeout
 	}
 	switch req := req.(type) {
 	case *kmsg.ProduceRequest:
 		for _, t := range req.Topics {
 			if contains(t.Partitions, func(p kmsg.ProduceRequestTopicPartition) bool { return p.Records == nil }) {
-				return shortPatience
+				return shortTimeout
 			}
 		}
 	case *kmsg.AlterConfigsRequest:
 		if namesTwice(req) {
-			return shortPatience
+			return shortTimeout
 		}
 	}
-	return patience
+	return responseTimeout
 }
 
-// fate is what became of a request.
+// fate classifies an outcome, such as a response, a closed connection or a timeout.
 type fate string
 
 const (
@@ -52,7 +52,7 @@ const (
 	unreadable fate = "answered with bytes that its version has not"
 )
 
-// outcome is what one server did with one request.
+// outcome is one server's result for one request.
 type outcome struct {
 	fate  fate
 	resp  kmsg.Response
@@ -60,15 +60,15 @@ type outcome struct {
 	why   error
 }
 
-// side is one of the two servers as one lane sees it.
+// side is a lane's client state for one server.
 type side struct {
 	name       string
 	addr       string
 	lane       string
 	ids        *ids
 	conns      map[string]*conn
-	step       int   // of the lane
-	partitions int   // of the topic that was settled last
+	step       int   // the lane's current step
+	partitions int   // partition count from the last settle
 	tape       *tape // nil unless this is Kafka's side and it is recorded or replayed
 }
 
@@ -79,12 +79,12 @@ type conn struct {
 	next int32
 }
 
-// connection is the lane's connection of that name, opened when there is none.
+// connection returns the named connection, opening it if needed.
 func (s *side) connection(name string) (*conn, error) {
 	if c := s.conns[name]; c != nil {
 		return c, nil
 	}
-	c, err := net.DialTimeout("tcp", s.addr, patience)
+	c, err := net.DialTimeout("tcp", s.addr, responseTimeout)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.name, err)
 	}
@@ -99,7 +99,7 @@ func (s *side) hangUp(name string) {
 	}
 }
 
-// frame lays a request out. Its symbols must be resolved.
+// frame encodes a request whose symbols have been resolved.
 func frame(req kmsg.Request, version int16, correlation int32, client *string) []byte {
 	req.SetVersion(version)
 	return wire.AppendFrame(nil, func(b []byte) []byte {
@@ -108,7 +108,7 @@ func frame(req kmsg.Request, version int16, correlation int32, client *string) [
 	})
 }
 
-// readFrame reads one answer whole.
+// readFrame reads one response frame.
 func (c *conn) readFrame(wait time.Duration) ([]byte, error) {
 	_ = c.SetReadDeadline(time.Now().Add(wait))
 	var size [4]byte
@@ -124,8 +124,8 @@ func (c *conn) readFrame(wait time.Duration) ([]byte, error) {
 	return b, err
 }
 
-// judge says what an answer, or the lack of it, amounts to.
-func judge(b []byte, err error, key, version int16, correlation int32) outcome {
+// classify converts a response frame or read error to an outcome.
+func classify(b []byte, err error, key, version int16, correlation int32) outcome {
 	var timeout net.Error
 	if errors.As(err, &timeout) && timeout.Timeout() {
 		return outcome{fate: silent, why: err}
@@ -149,7 +149,7 @@ func decode(b []byte, key, version int16) (o outcome) {
 	resp := req.ResponseKind()
 	flexible := req.IsFlexible()
 	if key == wire.KeyApiVersions && (version < 0 || version > 5) {
-		// An unknown version is answered in the layout of the first.
+		// The response to an unsupported version uses the v0 encoding.
 		version, flexible = 0, false
 	}
 	_, body, err := wire.DecodeResponseHeader(b, key, flexible)
@@ -166,14 +166,14 @@ func decode(b []byte, key, version int16) (o outcome) {
 	return outcome{fate: answered, resp: resp}
 }
 
-// exchange sends a request and waits for its answer.
+// exchange sends a request and waits for the response.
 func (s *side) exchange(connection string, req kmsg.Request, version int16, client *string, wait time.Duration) (o outcome) {
 	if s.tape != nil {
 		name := label(s.lane, connection, frame(req, version, 0, client))
 		if s.replayed() {
-			return s.tape.told(name, s.step, req.Key(), version)
+			return s.tape.lookup(name, s.step, req.Key(), version)
 		}
-		defer func() { s.tape.tell(name, s.step, o) }()
+		defer func() { s.tape.store(name, s.step, o) }()
 	}
 	c, err := s.connection(connection)
 	if err != nil {
@@ -181,70 +181,70 @@ func (s *side) exchange(connection string, req kmsg.Request, version int16, clie
 	}
 	c.next++
 	id := c.next
-	_ = c.SetWriteDeadline(time.Now().Add(patience))
+	_ = c.SetWriteDeadline(time.Now().Add(responseTimeout))
 	if _, err := c.Write(frame(req, version, id, client)); err != nil {
 		return outcome{fate: closed, why: err}
 	}
 	return s.await(connection, req.Key(), version, id, wait)
 }
 
-// await reads the answer to a request that was sent before.
+// await reads the response to an earlier request.
 func (s *side) await(connection string, key, version int16, correlation int32, wait time.Duration) outcome {
 	c := s.conns[connection]
 	if c == nil {
 		return outcome{fate: closed, why: net.ErrClosed}
 	}
 	b, err := c.readFrame(wait)
-	return judge(b, err, key, version, correlation)
+	return classify(b, err, key, version, correlation)
 }
 
-// probeID is the correlation id of the probe that follows a frame that may be left without an answer.
+// probeID is the correlation ID of the probe that raw sends.
 const probeID = int32(0x7072_6f62)
 
 func probeFrame() []byte { return frame(kmsg.NewPtrApiVersionsRequest(), 0, probeID, nil) }
 
-// raw sends bytes, and a probe behind them: an answer to the probe alone means that the bytes were let pass in silence.
+// raw sends bytes followed by a probe request. A response to only the probe shows that the bytes got no response.
 func (s *side) raw(connection string, b []byte, key, version int16, correlation int32) (o outcome) {
 	if s.tape != nil {
 		name := label(s.lane, "raw", b)
 		if s.replayed() {
-			return s.tape.told(name, s.step, key, version)
+			return s.tape.lookup(name, s.step, key, version)
 		}
-		defer func() { s.tape.tell(name, s.step, o) }()
+		defer func() { s.tape.store(name, s.step, o) }()
 	}
 	c, err := s.connection(connection)
 	if err != nil {
 		return outcome{fate: closed, why: err}
 	}
-	_ = c.SetWriteDeadline(time.Now().Add(patience))
+	_ = c.SetWriteDeadline(time.Now().Add(responseTimeout))
 	if _, err := c.Write(append(b[:len(b):len(b)], probeFrame()...)); err != nil {
 		return outcome{fate: closed, why: err}
 	}
-	wait := patience
+	wait := responseTimeout
 	if key == wire.KeyProduce && s.name == "kafka" {
-		wait = shortPatience // damaged, it can look like one with records of null
+		wait = shortTimeout // corruption can look like null records
 	}
 	first, err := c.readFrame(wait)
 	if err == nil && len(first) >= 4 && int32(binary.BigEndian.Uint32(first)) == probeID {
 		return outcome{fate: silent}
 	}
-	got := judge(first, err, key, version, correlation)
+	got := classify(first, err, key, version, correlation)
 	if got.fate == answered || got.fate == unreadable {
-		if second, err := c.readFrame(patience); err != nil || len(second) < 4 || int32(binary.BigEndian.Uint32(second)) != probeID {
+		if second, err := c.readFrame(responseTimeout); err != nil || len(second) < 4 || int32(binary.BigEndian.Uint32(second)) != probeID {
 			return outcome{fate: fate("answered, and then the connection did not work"), resp: got.resp, frame: got.frame, why: err}
 		}
 	}
 	return got
 }
 
-// stub sends bytes that are not a whole frame, waits a moment, and ends its half of the connection.
+// stub sends an incomplete frame, waits briefly, and half-closes the connection.
 func (s *side) stub(connection string, b []byte, key, version int16, correlation int32) (o outcome) {
 	if s.tape != nil {
 		name := label(s.lane, "stub", b)
 		if s.replayed() {
-			return s.tape.told(name, s.step, key, version)
+			return s.tape.lookup(name, s.step, key, version)
 		}
-		defer func() { s.tape.tell(name, s.step, o) }()
+		defer func() { s.tape.store(name, s.step, o) }()
 	}
 	c, err := s.connection(connection)
 	if err != nil {
@@ -255,13 +255,13 @@ func (s *side) stub(connection string, b []byte, key, version int16, correlation
 		return outcome{fate: closed, why: err}
 	}
 	first, err := c.readFrame(150 * time.Millisecond)
-	got := judge(first, err, key, version, correlation)
+	got := classify(first, err, key, version, correlation)
 	if got.fate != silent {
 		return got
 	}
 	_ = c.Conn.(*net.TCPConn).CloseWrite()
-	first, err = c.readFrame(patience)
-	if got := judge(first, err, key, version, correlation); got.fate != closed {
+	first, err = c.readFrame(responseTimeout)
+	if got := classify(first, err, key, version, correlation); got.fate != closed {
 		return outcome{fate: "silent, and then " + got.fate, resp: got.resp, frame: got.frame, why: got.why}
 	}
 	return got

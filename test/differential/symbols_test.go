@@ -11,10 +11,10 @@ import (
 	"sync"
 )
 
-// A request is written once, with symbols where the two servers have ids of their own: topic ids, member ids, producer
-// ids, fetch session ids. Just before it is sent to a server each symbol becomes what that server had said.
+// Requests use symbols in place of server-generated topic, member, producer and fetch session IDs. Each symbol is
+// replaced with the target server's ID just before sending.
 
-// symbols numbers what ids stand for.
+// symbols assigns a number to each symbol name.
 type symbols struct {
 	mu    sync.Mutex
 	names []string
@@ -52,7 +52,7 @@ const (
 	clusterSymbol = stringLeft + "cluster" + stringLeft
 )
 
-// topicID stands for the id of the topic of that name, the last one a server told.
+// topicID returns the symbol for a topic's most recent ID.
 func topicID(topic string) [16]byte {
 	var id [16]byte
 	copy(id[:], topicIDMark)
@@ -60,16 +60,16 @@ func topicID(topic string) [16]byte {
 	return id
 }
 
-// member stands for the id of a member of a group.
+// member returns the symbol for a member ID.
 func member(name string) string { return stringLeft + "member:" + name + stringLeft }
 
-// producer stands for a producer id.
+// producer returns the symbol for a producer ID.
 func producer(name string) int64 { return producerBase + int64(known.number("producer:"+name)) }
 
-// session stands for the id of a fetch session.
+// session returns the symbol for a fetch session ID.
 func session(name string) int32 { return sessionBase + int32(known.number("session:"+name)) }
 
-// ids is what one server told, by symbol.
+// ids maps symbols to one server's IDs.
 type ids struct {
 	topics  map[string][16]byte
 	strings map[string]string
@@ -80,8 +80,7 @@ func newIDs() *ids {
 	return &ids{topics: map[string][16]byte{}, strings: map[string]string{}, numbers: map[string]int64{}}
 }
 
-// resolve is a deep copy of a request with the symbols replaced. A symbol that stands for nothing becomes an id that no
-// server knows.
+// resolve returns a deep copy of v with symbols replaced. An unbound symbol becomes an unknown ID.
 func (s *ids) resolve(v reflect.Value) reflect.Value {
 	out := reflect.New(v.Type()).Elem()
 	out.Set(v)
@@ -116,7 +115,7 @@ func (s *ids) resolve(v reflect.Value) reflect.Value {
 				real, ok := s.topics[name]
 				if !ok {
 					copy(real[:], "no such topic")
-					copy(real[12:], id[12:]) // of each unknown topic its own
+					copy(real[12:], id[12:]) // distinct for each unknown topic
 				}
 				out.Set(reflect.ValueOf(real))
 			}
@@ -158,7 +157,7 @@ func (s *ids) number(n int64) int64 {
 	return n
 }
 
-// records replaces producer ids in batches whose CRC holds, and sets it anew.
+// records resolves the producer IDs of batches with a valid CRC, and recomputes it.
 func (s *ids) records(b []byte) []byte {
 	for rest := b; len(rest) >= 61; {
 		size := int(binary.BigEndian.Uint32(rest[8:])) + 12

@@ -13,24 +13,24 @@ import (
 	"time"
 )
 
-// tape holds what Apache Kafka answered in an earlier run, so that the requests of the same seed can be judged again
-// without it: STELE_DIFFERENTIAL_RECORD=file writes one, STELE_DIFFERENTIAL_REPLAY=file reads it.
+// tape holds Apache Kafka's responses from an earlier run, so that the same seed can run without Kafka.
+// STELE_DIFFERENTIAL_RECORD=file writes a tape and STELE_DIFFERENTIAL_REPLAY=file reads it.
 type tape struct {
 	mu       sync.Mutex
 	replayed bool
 	started  time.Time
-	said     map[string][]said
+	recorded map[string][]recorded
 	next     map[string]int
 	missed   int
 }
 
-// said is what became of one request.
-type said struct {
+// recorded is a stored outcome.
+type recorded struct {
 	Fate  fate
 	Frame []byte
 }
 
-func newTape() *tape { return &tape{said: map[string][]said{}, next: map[string]int{}} }
+func newTape() *tape { return &tape{recorded: map[string][]recorded{}, next: map[string]int{}} }
 
 func loadTape(path string) (*tape, error) {
 	f, err := os.Open(path)
@@ -41,7 +41,7 @@ func loadTape(path string) (*tape, error) {
 	t := newTape()
 	t.replayed = true
 	in := gob.NewDecoder(f)
-	return t, errors.Join(in.Decode(&t.started), in.Decode(&t.said))
+	return t, errors.Join(in.Decode(&t.started), in.Decode(&t.recorded))
 }
 
 func (t *tape) save(path string) error {
@@ -52,7 +52,7 @@ func (t *tape) save(path string) error {
 		return err
 	}
 	out := gob.NewEncoder(f)
-	return errors.Join(out.Encode(t.started), out.Encode(t.said), f.Close())
+	return errors.Join(out.Encode(t.started), out.Encode(t.recorded), f.Close())
 }
 
 // label names a request by its lane, connection and bytes.
@@ -61,30 +61,29 @@ func label(lane, connection string, b []byte) string {
 	return lane + " " + connection + " " + hex.EncodeToString(sum[:10])
 }
 
-// tell keeps an outcome.
-func (t *tape) tell(name string, step int, o outcome) {
+// store records an outcome.
+func (t *tape) store(name string, step int, o outcome) {
 	if t == nil {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, name := range []string{name, fmt.Sprint(name, " ", step)} {
-		t.said[name] = append(t.said[name], said{o.fate, o.frame})
+		t.recorded[name] = append(t.recorded[name], recorded{o.fate, o.frame})
 	}
 }
 
-// told is what was said to the same request at the same step, or else the same number of times before; the last saying
-// is repeated.
-func (t *tape) told(name string, step int, key, version int16) outcome {
+// lookup returns the recorded outcome of a request, matched by step or else by occurrence. The last outcome repeats.
+func (t *tape) lookup(name string, step int, key, version int16) outcome {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if here := fmt.Sprint(name, " ", step); len(t.said[here]) > 0 {
+	if here := fmt.Sprint(name, " ", step); len(t.recorded[here]) > 0 {
 		name = here
 	}
-	all := t.said[name]
+	all := t.recorded[name]
 	if len(all) == 0 {
 		t.missed++
-		return outcome{fate: untold}
+		return outcome{fate: notRecorded}
 	}
 	i := min(t.next[name], len(all)-1)
 	t.next[name]++
@@ -98,5 +97,5 @@ func (t *tape) told(name string, step int, key, version int16) outcome {
 	return o
 }
 
-// untold is what becomes of a request that a tape does not hold.
-const untold fate = "not on the tape"
+// notRecorded is the fate of a request that is missing from the tape.
+const notRecorded fate = "not on the tape"

@@ -10,17 +10,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// wanted is a topic to create. Zero partitions and factor stand for -1.
-type wanted struct {
+// topicSpec describes a topic to create. A zero partition count or replication factor is sent as -1.
+type topicSpec struct {
 	name        string
 	partitions  int32
 	factor      int16
-	configs     []string // name=value; name alone: null
+	configs     []string // name=value, or name alone for null
 	assignments map[int32][]int32
-	exact       bool // partitions and factor as they are
+	exact       bool // send zeros unchanged
 }
 
-func createRequest(validateOnly bool, topics ...wanted) *kmsg.CreateTopicsRequest {
+func createRequest(validateOnly bool, topics ...topicSpec) *kmsg.CreateTopicsRequest {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis, req.ValidateOnly = 10000, validateOnly
 	for _, w := range topics {
@@ -60,8 +60,8 @@ func topicSetting(s string) kmsg.CreateTopicsRequestTopicConfig {
 	return c
 }
 
-// create returns the code of each topic, and fails when the answer is not one for each name.
-func (c *client) create(version int16, validateOnly bool, topics ...wanted) map[string]int16 {
+// create returns each topic's error code. It fails the test unless there is one result per name.
+func (c *client) create(version int16, validateOnly bool, topics ...topicSpec) map[string]int16 {
 	c.t.Helper()
 	resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(validateOnly, topics...))
 	codes := map[string]int16{}
@@ -79,7 +79,7 @@ func (c *client) create(version int16, validateOnly bool, topics ...wanted) map[
 	return codes
 }
 
-// named asks Metadata for topics by name.
+// named requests metadata for topics by name.
 func (c *client) named(version int16, autoCreate bool, names ...string) *kmsg.MetadataResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrMetadataRequest()
@@ -92,10 +92,10 @@ func (c *client) named(version int16, autoCreate bool, names ...string) *kmsg.Me
 	return do[*kmsg.MetadataResponse](c, version, req)
 }
 
-// awaitTopic polls until a topic is there.
+// awaitTopic polls until a topic exists.
 func (c *client) awaitTopic(name string) kmsg.MetadataResponseTopic {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		if t := c.named(12, false, name).Topics[0]; t.ErrorCode == 0 {
 			return t
 		}
@@ -104,7 +104,7 @@ func (c *client) awaitTopic(name string) kmsg.MetadataResponseTopic {
 	return kmsg.MetadataResponseTopic{}
 }
 
-// absent fails if a topic is there.
+// absent fails the test if a topic exists.
 func (c *client) absent(name string) {
 	c.t.Helper()
 	if t := c.named(12, false, name).Topics[0]; t.ErrorCode != 3 {
@@ -172,7 +172,7 @@ func subtract(name, value string) alteration {
 	return alteration{name, kmsg.IncrementalAlterConfigOpSubtract, &value}
 }
 
-// altered is one resource to change.
+// altered is a config resource and its changes.
 type altered struct {
 	kind    kmsg.ConfigResourceType
 	name    string
@@ -202,7 +202,7 @@ func (c *client) alter(kind kmsg.ConfigResourceType, name string, changes ...alt
 	return c.alterAll(1, false, altered{kind, name, changes})[0].ErrorCode
 }
 
-// replace is the old AlterConfigs.
+// replace sends a non-incremental AlterConfigs request.
 func (c *client) replace(version int16, validateOnly bool, kind kmsg.ConfigResourceType, name string, settings ...string) int16 {
 	c.t.Helper()
 	req := kmsg.NewPtrAlterConfigsRequest()
@@ -219,11 +219,10 @@ func (c *client) replace(version int16, validateOnly bool, kind kmsg.ConfigResou
 	return do[*kmsg.AlterConfigsResponse](c, version, req).Resources[0].ErrorCode
 }
 
-// eventually polls until a setting has a value: the controller answers before the
-// broker has applied the change.
+// eventually polls until done returns true. The controller responds before the broker has applied a change.
 func (c *client) eventually(what string, done func() bool) {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		if done() {
 			return
 		}
@@ -243,7 +242,7 @@ func (c *client) wantConfig(kind kmsg.ConfigResourceType, resource, name, value 
 	}
 }
 
-// controller dials the controller listener of a node, which DescribeQuorum names.
+// controller connects to the controller listener that DescribeQuorum reports.
 func (n *node) controller(t testing.TB) *client {
 	t.Helper()
 	req := kmsg.NewPtrDescribeQuorumRequest()

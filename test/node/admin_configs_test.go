@@ -11,7 +11,8 @@ import (
 )
 
 func TestB023_alter_configs_replaces(t *testing.T) {
-	// AlterConfigs with one setting takes the others back to their defaults; validate_only changes nothing and reports 40 for an illegal value.
+	// AlterConfigs resets omitted settings to their defaults. validate_only changes nothing and returns INVALID_CONFIG
+	// for an invalid value.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "compression.type=gzip", "retention.bytes=1000", "max.message.bytes=2000")
@@ -39,7 +40,8 @@ func TestB023_alter_configs_replaces(t *testing.T) {
 }
 
 func TestB025_append_and_subtract(t *testing.T) {
-	// APPEND and SUBTRACT work on the parts of a list, on its default when it is not set; on what is no list they are 40.
+	// APPEND and SUBTRACT modify a list setting, starting from its default if it is unset, and return INVALID_CONFIG
+	// for other types.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -68,7 +70,8 @@ func TestB025_append_and_subtract(t *testing.T) {
 }
 
 func TestM049_incremental_alter_configs(t *testing.T) {
-	// IncrementalAlterConfigs: a null SET 42, 32768 characters 40, an unknown topic 3, an unknown setting 40, a resource or setting twice 42; one bad resource does not spoil another; answers are in the request's order.
+	// IncrementalAlterConfigs rejects a null SET, a 32768-character value, an unknown topic or setting, and duplicates.
+	// Resources fail independently, and results keep the request order.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -94,7 +97,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		also := c.createTopic(tp.name+"-also", 1)
 		for version := int16(0); version <= 1; version++ {
 			if name == "long" && version == 0 {
-				continue // its strings end at 32767 bytes
+				continue // this version limits strings to 32767 bytes
 			}
 			got := c.alterAll(version, false, row.target, good)
 			if len(got) != 2 || got[0].ResourceName != row.target.name || got[0].ResourceType != row.target.kind || got[0].ErrorCode != row.want || got[1].ErrorCode != 0 || got[1].ResourceName != good.name {
@@ -126,7 +129,9 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 }
 
 func TestB107_dynamic_broker_settings(t *testing.T) {
-	// A setting of all brokers and one of this broker are shown with their sources; deleting them falls back to static or default; they survive a restart; an unknown one is 40, and a read-only or a malformed one 42, as Kafka's brokers say (KAFKA-13609), each with a message.
+	// Cluster-wide and per-broker settings report their sources, survive a restart, and fall back to the static or
+	// default value when deleted. Unknown settings return INVALID_CONFIG, and read-only or malformed ones
+	// INVALID_REQUEST (KAFKA-13609), each with a message.
 	t.Parallel()
 	n := start(t, "log.retention.bytes=7000000")
 	c := n.dial(t)
@@ -186,7 +191,7 @@ func TestB107_dynamic_broker_settings(t *testing.T) {
 }
 
 func TestDynamicMessageLimit(t *testing.T) {
-	// message.max.bytes of all brokers is at once the limit of topics that have none of their own.
+	// A cluster-wide message.max.bytes applies immediately to topics without an override.
 	t.Parallel()
 	c := start(t).dial(t)
 	tp := c.topic(1)
@@ -202,7 +207,8 @@ func TestDynamicMessageLimit(t *testing.T) {
 }
 
 func TestB105_describe_configs_by_version(t *testing.T) {
-	// DescribeConfigs gives all keys with sources, types (v3 and up) and synonyms in order; an unknown topic is 3; an unknown key in the filter is left out; sensitive values are null.
+	// DescribeConfigs returns sources, types (from v3) and ordered synonyms. It rejects an unknown topic, omits unknown
+	// keys, and returns null for sensitive values.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -243,7 +249,7 @@ func TestB105_describe_configs_by_version(t *testing.T) {
 	}
 }
 
-// described is one setting as Apache Kafka's recorded answer has it.
+// described is one setting in a recorded Apache Kafka response.
 type described struct {
 	Name        string
 	Value       *string
@@ -263,21 +269,22 @@ func recorded(t *testing.T, file string) []described {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var answer struct {
+	var response struct {
 		Resources []struct{ Configs []described }
 	}
-	if err := json.Unmarshal(b, &answer); err != nil {
+	if err := json.Unmarshal(b, &response); err != nil {
 		t.Fatal(err)
 	}
-	return answer.Resources[0].Configs
+	return response.Resources[0].Configs
 }
 
 func TestB105_same_settings_as_kafka(t *testing.T) {
-	// DescribeConfigs of a new topic and of the broker lists what Apache Kafka 4.4 lists, with its types, rights, secrets and synonyms in order; what differs is listed here.
+	// Topic and broker configs match Apache Kafka 4.4 in name, type, read-only and sensitive flags and synonym order,
+	// with the listed exceptions.
 	t.Parallel()
 	c := start(t).dial(t)
 	tp := c.topic(1)
-	// What the test gives its node, and what is Stele's own default (docs/differences.md).
+	// Settings that the test overrides or whose default differs in Stele.
 	given := map[string]bool{"log.retention.ms": true, "retention.ms": true, "group.initial.rebalance.delay.ms": true, "offsets.topic.num.partitions": true}
 	for file, resource := range map[string]struct {
 		kind kmsg.ConfigResourceType
@@ -329,7 +336,7 @@ func TestB105_same_settings_as_kafka(t *testing.T) {
 }
 
 func TestGroupConfigs(t *testing.T) {
-	// Settings of a group are set, shown with their source, and deleted; an unknown one is 40.
+	// Group configs can be set, described with their source, and deleted; an unknown one returns INVALID_CONFIG.
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.freshName()

@@ -17,15 +17,15 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// shadow speaks to a controller as a broker does.
-type shadow struct {
+// fakeBroker sends broker requests to a controller.
+type fakeBroker struct {
 	*client
 	id          int32
 	incarnation [16]byte
 	dir         [16]byte
 	cluster     string
 	epoch       int64
-	listener    string // host:port it says it listens on
+	listener    string // advertised host:port
 }
 
 func newUUID() (id [16]byte) {
@@ -33,14 +33,14 @@ func newUUID() (id [16]byte) {
 	return id
 }
 
-// shadow makes a broker that is not there, with a listener nobody serves.
-func (n *node) shadow(t testing.TB, id int32) *shadow {
+// fakeBroker returns a fake broker that advertises an unused address.
+func (n *node) fakeBroker(t testing.TB, id int32) *fakeBroker {
 	t.Helper()
 	cluster := do[*kmsg.DescribeClusterResponse](n.dial(t), 0, kmsg.NewPtrDescribeClusterRequest()).ClusterID
-	return &shadow{client: n.controller(t), id: id, incarnation: newUUID(), dir: newUUID(), cluster: cluster, epoch: -1, listener: "127.0.0.1:1"}
+	return &fakeBroker{client: n.controller(t), id: id, incarnation: newUUID(), dir: newUUID(), cluster: cluster, epoch: -1, listener: "127.0.0.1:1"}
 }
 
-func (s *shadow) registration() *kmsg.BrokerRegistrationRequest {
+func (s *fakeBroker) registration() *kmsg.BrokerRegistrationRequest {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = s.id, s.cluster, s.incarnation, -1
 	req.LogDirs = [][16]byte{s.dir}
@@ -59,7 +59,7 @@ func (s *shadow) registration() *kmsg.BrokerRegistrationRequest {
 	return req
 }
 
-func (s *shadow) register() int16 {
+func (s *fakeBroker) register() int16 {
 	s.t.Helper()
 	resp := do[*kmsg.BrokerRegistrationResponse](s.client, 4, s.registration())
 	if resp.ErrorCode == 0 {
@@ -68,7 +68,7 @@ func (s *shadow) register() int16 {
 	return resp.ErrorCode
 }
 
-func (s *shadow) heartbeat(offset int64, wantFence, wantShutDown bool) *kmsg.BrokerHeartbeatResponse {
+func (s *fakeBroker) heartbeat(offset int64, wantFence, wantShutDown bool) *kmsg.BrokerHeartbeatResponse {
 	s.t.Helper()
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
 	req.BrokerID, req.BrokerEpoch, req.CurrentMetadataOffset, req.WantFence, req.WantShutdown = s.id, s.epoch, offset, wantFence, wantShutDown
@@ -81,7 +81,7 @@ type logged struct {
 	record metadata.Record
 }
 
-// metadataLog reads the log of a node whose process may run: what is there is whole.
+// metadataLog reads the complete batches of a node's metadata log. The node may be running.
 func (n *node) metadataLog(t testing.TB) []logged {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(n.dir, "__cluster_metadata-0", "*.log"))
@@ -111,7 +111,7 @@ func (n *node) metadataLog(t testing.TB) []logged {
 	return all
 }
 
-// since are the records from an offset on, without NoOps.
+// since returns the metadata records from offset on, except NoOpRecords.
 func (n *node) since(t testing.TB, offset int64) []logged {
 	t.Helper()
 	var out []logged
@@ -124,7 +124,8 @@ func (n *node) since(t testing.TB, offset int64) []logged {
 }
 
 func TestM003_meta_properties(t *testing.T) {
-	// A fresh node writes meta.properties v1 with its three ids and keeps them over a restart; without directory.id a new one is written; with a reserved one it does not start.
+	// A new node writes meta.properties v1 and keeps its three IDs across restarts. A missing directory.id is
+	// generated, and a reserved one prevents startup.
 	t.Parallel()
 	n := start(t)
 	path := filepath.Join(n.dir, "meta.properties")
@@ -158,7 +159,7 @@ func TestM003_meta_properties(t *testing.T) {
 }
 
 func TestM004_foreign_directory(t *testing.T) {
-	// A directory of another cluster or node in the set: the start is refused with one line that names the file and both values.
+	// A log directory of another cluster or node fails startup with one line that names the file and both IDs.
 	t.Parallel()
 	one, two := start(t), start(t)
 	one.stop(t)
@@ -187,7 +188,8 @@ func TestM004_foreign_directory(t *testing.T) {
 }
 
 func TestM005_first_records(t *testing.T) {
-	// The log of a fresh node: LeaderChange, a transaction with the feature levels that Stele serves, its own controller, its own broker, unfenced.
+	// A new node's metadata log holds a LeaderChange, a transaction with the feature levels, the controller and broker
+	// registrations, and the unfencing.
 	t.Parallel()
 	n := start(t)
 	all := n.since(t, 0)
@@ -224,7 +226,8 @@ func TestM005_first_records(t *testing.T) {
 }
 
 func TestM016_features_in_api_versions(t *testing.T) {
-	// ApiVersions v3 leaves out features whose minimum is 0, v4 has them, on both listeners; the finalized epoch is the image's offset.
+	// On both listeners, ApiVersions v3 omits features whose minimum is 0 and v4 includes them. The finalized features
+	// epoch is the metadata image's offset.
 	t.Parallel()
 	n := start(t)
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
@@ -250,7 +253,7 @@ func TestM016_features_in_api_versions(t *testing.T) {
 			if len(got.FinalizedFeatures) == 0 {
 				t.Errorf("%s v%d: %+v", name, version, got.FinalizedFeatures)
 			}
-			// The image's offset is the last one of the metadata log below its high watermark, once all is applied.
+			// Once caught up, the image's offset is the high watermark minus one.
 			c.eventually("the epoch is the offset of the image", func() bool {
 				before := n.highWatermark(t)
 				got := do[*kmsg.ApiVersionsResponse](c, version, req)
@@ -260,7 +263,7 @@ func TestM016_features_in_api_versions(t *testing.T) {
 	}
 }
 
-// updateFeatures changes levels; kind is 1 for up, 2 for down.
+// updateFeatures sends UpdateFeatures; kind is 1 to upgrade or 2 to downgrade.
 func (c *client) updateFeatures(version int16, validateOnly bool, kind int8, levels map[string]int16) *kmsg.UpdateFeaturesResponse {
 	c.t.Helper()
 	req := kmsg.NewPtrUpdateFeaturesRequest()
@@ -273,7 +276,7 @@ func (c *client) updateFeatures(version int16, validateOnly bool, kind int8, lev
 	return do[*kmsg.UpdateFeaturesResponse](c, version, req)
 }
 
-// finalized is the level of a feature in ApiVersions, -1 when it is not finalized.
+// finalized returns a feature's finalized level, or -1 if it has none.
 func (c *client) finalized(name string) int16 {
 	c.t.Helper()
 	req := kmsg.NewPtrApiVersionsRequest()
@@ -287,7 +290,8 @@ func (c *client) finalized(name string) int16 {
 }
 
 func TestM013_two_features_one_bad(t *testing.T) {
-	// Two features, one bad: 95 at the top with a message and nothing changes; good ones are listed one by one by v0 and v1, and not by v2; validate_only changes nothing.
+	// One invalid feature fails the whole UpdateFeatures request with INVALID_UPDATE_VERSION. Only v0 and v1 return
+	// per-feature results, and validate_only changes nothing.
 	t.Parallel()
 	n := start(t)
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
@@ -312,10 +316,11 @@ func TestM013_two_features_one_bad(t *testing.T) {
 }
 
 func TestM018_registration_checks(t *testing.T) {
-	// A registration that is wrong in two ways gets the earlier error: cluster 104, ZooKeeper 102, directories 119, feature range 35, no metadata.version 119.
+	// Broker registration checks run in order: cluster ID, ZooKeeper migration, directories, feature ranges, presence
+	// of metadata.version.
 	t.Parallel()
 	n := start(t)
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	type fault struct {
 		name   string
 		change func(*kmsg.BrokerRegistrationRequest)
@@ -362,7 +367,7 @@ func TestM020_broker_epochs_are_offsets(t *testing.T) {
 	// A broker's epoch is the offset of the first record of its registration, with and without clean-up records before it; the same incarnation keeps its epoch.
 	t.Parallel()
 	n := start(t)
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	if code := s.register(); code != 0 {
 		t.Fatalf("register: %d", code)
 	}
@@ -374,17 +379,17 @@ func TestM020_broker_epochs_are_offsets(t *testing.T) {
 	if code := s.register(); code != 0 || s.epoch != first {
 		t.Errorf("again: %d, epoch %d, want %d", code, s.epoch, first)
 	}
-	s.incarnation = newUUID() // without a heartbeat there is no session to wait for
+	s.incarnation = newUUID() // no heartbeat was sent, so no session must expire
 	if code := s.register(); code != 0 || s.epoch <= first {
 		t.Errorf("another incarnation: %d, epoch %d after %d", code, s.epoch, first)
 	}
 }
 
 func TestM021_caught_up(t *testing.T) {
-	// A broker is unfenced only when it has applied its own registration: one offset less is not caught up and stays fenced.
+	// A broker stays fenced until it has applied its own registration record.
 	t.Parallel()
 	n := start(t)
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	if code := s.register(); code != 0 {
 		t.Fatalf("register: %d", code)
 	}
@@ -404,10 +409,10 @@ func TestM021_caught_up(t *testing.T) {
 }
 
 func TestM022_heartbeat_states(t *testing.T) {
-	// The table of broker states by raw heartbeats, with the records each step writes.
+	// Heartbeats drive each broker state transition and write the expected records.
 	t.Parallel()
 	n := start(t)
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	s.register()
 	far := int64(1 << 40)
 	step := func(name string, wantFence, wantShutDown, fenced, shutDown bool, records ...string) {
@@ -452,17 +457,18 @@ func TestM022_heartbeat_states(t *testing.T) {
 }
 
 func TestM019_second_incarnation(t *testing.T) {
-	// While a broker's session is valid another incarnation is refused with 101; when its connection was closed by its side, one with the same directories is taken at once.
+	// A new incarnation gets DUPLICATE_BROKER_REGISTRATION during a live session, unless the old one closed its
+	// connection and the directories match.
 	t.Parallel()
 	n := start(t)
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	s.register()
 	s.heartbeat(1<<40, false, false)
-	rival := &shadow{client: n.controller(t), id: 77, incarnation: newUUID(), dir: s.dir, cluster: s.cluster, listener: s.listener}
+	rival := &fakeBroker{client: n.controller(t), id: 77, incarnation: newUUID(), dir: s.dir, cluster: s.cluster, listener: s.listener}
 	if code := rival.register(); code != 101 {
 		t.Errorf("while the session is valid: %d", code)
 	}
-	stranger := &shadow{client: n.controller(t), id: 77, incarnation: newUUID(), dir: newUUID(), cluster: s.cluster, listener: s.listener}
+	stranger := &fakeBroker{client: n.controller(t), id: 77, incarnation: newUUID(), dir: newUUID(), cluster: s.cluster, listener: s.listener}
 	s.conn.Close()
 	begun := time.Now()
 	rival.eventually("the new incarnation is taken", func() bool {
@@ -477,7 +483,8 @@ func TestM019_second_incarnation(t *testing.T) {
 }
 
 func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
-	// A broker whose connection was closed by its side and whose listener refuses is fenced after half a second; one whose listener takes connections is not; a late sign of an old incarnation says nothing of the new one.
+	// A broker that closed its connection is fenced after 500 ms only if its listener refuses connections. Late
+	// evidence about an old incarnation does not affect the new one.
 	t.Parallel()
 	n := start(t)
 	fenced := func(id int32) bool {
@@ -495,14 +502,14 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	dead, alive := n.shadow(t, 77), n.shadow(t, 78)
+	dead, alive := n.fakeBroker(t, 77), n.fakeBroker(t, 78)
 	dying, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer dying.Close()
 	dead.listener, alive.listener = dying.Addr().String(), l.Addr().String()
-	for _, s := range []*shadow{dead, alive} {
+	for _, s := range []*fakeBroker{dead, alive} {
 		if code := s.register(); code != 0 {
 			t.Fatalf("register: %d", code)
 		}
@@ -530,10 +537,10 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 		t.Error("a broker that takes connections was fenced")
 	}
 
-	old := n.shadow(t, 79)
+	old := n.fakeBroker(t, 79)
 	old.register()
 	old.heartbeat(1<<40, false, false)
-	young := &shadow{client: n.controller(t), id: 79, incarnation: newUUID(), dir: old.dir, cluster: old.cluster, listener: old.listener}
+	young := &fakeBroker{client: n.controller(t), id: 79, incarnation: newUUID(), dir: old.dir, cluster: old.cluster, listener: old.listener}
 	old.conn.Close()
 	young.eventually("the new incarnation registers", func() bool { return young.register() == 0 })
 	if got := young.heartbeat(1<<40, false, false); got.IsFenced {
@@ -548,7 +555,7 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 }
 
 func TestM053_producer_id_blocks(t *testing.T) {
-	// Blocks of producer ids are 0, 1000, 2000 over restarts; no id is given twice.
+	// Producer ID blocks start at 0, 1000 and 2000 across restarts and never overlap.
 	t.Parallel()
 	n := start(t)
 	seen := map[int64]bool{}
@@ -568,7 +575,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 			n.restart(t)
 		}
 	}
-	s := n.shadow(t, 77)
+	s := n.fakeBroker(t, 77)
 	s.register()
 	var last int64 = -1
 	for range 3 {
@@ -596,7 +603,8 @@ func principalOf(kind, name string) []byte {
 }
 
 func TestM057_envelope(t *testing.T) {
-	// An Envelope by hand: good; principal garbage 97; an address of 5 bytes 42; an inner Fetch 42; an inner version 99 or a broken body 35.
+	// Envelope forwards a valid request, and rejects a malformed principal or address, an API that cannot be forwarded,
+	// and an unsupported or malformed inner request.
 	t.Parallel()
 	n := start(t)
 	c := n.controller(t)
@@ -605,7 +613,7 @@ func TestM057_envelope(t *testing.T) {
 		req.SetVersion(version)
 		return req.AppendTo(wire.AppendRequestHeader(nil, req.Key(), version, 4711, &id, req.IsFlexible()))
 	}
-	create := func() kmsg.Request { return createRequest(false, wanted{name: "enveloped"}) }
+	create := func() kmsg.Request { return createRequest(false, topicSpec{name: "enveloped"}) }
 	versioned := inner(7, create())
 	versioned[3] = 99
 	for name, row := range map[string]struct {
@@ -628,18 +636,18 @@ func TestM057_envelope(t *testing.T) {
 			t.Errorf("%s: error %d, %d bytes; want %d", name, got.ErrorCode, len(got.ResponseData), row.want)
 		}
 		if row.want == 0 {
-			asked := create()
-			asked.SetVersion(7)
-			answer := c.decode(7, asked, 4711, got.ResponseData).(*kmsg.CreateTopicsResponse)
-			if answer.Topics[0].ErrorCode != 0 || answer.Topics[0].Topic != "enveloped" {
-				t.Errorf("%+v", answer.Topics)
+			requested := create()
+			requested.SetVersion(7)
+			response := c.decode(7, requested, 4711, got.ResponseData).(*kmsg.CreateTopicsResponse)
+			if response.Topics[0].ErrorCode != 0 || response.Topics[0].Topic != "enveloped" {
+				t.Errorf("%+v", response.Topics)
 			}
 		}
 	}
 	n.dial(t).awaitTopic("enveloped")
 }
 
-// highWatermark is that of the metadata log.
+// highWatermark returns the metadata log's high watermark.
 func (n *node) highWatermark(t testing.TB) int64 {
 	t.Helper()
 	req := kmsg.NewPtrDescribeQuorumRequest()

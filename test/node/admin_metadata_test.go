@@ -9,7 +9,8 @@ import (
 )
 
 func TestM059_auto_creation(t *testing.T) {
-	// A missing topic is answered 3 and then is there; with the flag off it never is; with num.partitions set at the broker it has so many.
+	// Metadata returns UNKNOWN_TOPIC_OR_PARTITION for a missing topic and, if the request allows it, creates the topic
+	// with num.partitions partitions.
 	t.Parallel()
 	c := shared(t).dial(t)
 	for version := int16(0); version <= 13; version++ {
@@ -37,7 +38,8 @@ func TestM059_auto_creation(t *testing.T) {
 }
 
 func TestM059_internal_topic_with_a_high_factor(t *testing.T) {
-	// __consumer_offsets with factor 3 cannot be made on one broker; FindCoordinator stays at 15.
+	// FindCoordinator keeps returning COORDINATOR_NOT_AVAILABLE if the replication factor of __consumer_offsets exceeds
+	// the number of brokers.
 	t.Parallel()
 	c := start(t, "offsets.topic.replication.factor=3").dial(t)
 	for range 5 {
@@ -51,7 +53,7 @@ func TestM059_internal_topic_with_a_high_factor(t *testing.T) {
 }
 
 func TestB038_produce_after_auto_creation(t *testing.T) {
-	// Metadata creates a topic, which then takes records; Produce straight to a missing topic says 3 and creates nothing; with auto.create.topics.enable=false nothing is created.
+	// Metadata auto-creates a writable topic unless auto.create.topics.enable=false. Produce never creates one.
 	t.Parallel()
 	c := shared(t).dial(t)
 	name := c.freshName()
@@ -79,11 +81,12 @@ func TestB038_produce_after_auto_creation(t *testing.T) {
 }
 
 func TestB100_null_names_and_ids(t *testing.T) {
-	// A null name or a topic id in Metadata v10 and v11 is 42; from v12 on an id works, an unknown one is 100, and neither is 42.
+	// Metadata v10 and v11 return INVALID_REQUEST for a null name or a topic ID. From v12 on, IDs are resolved, and an
+	// unknown ID or an entry with neither name nor ID is rejected.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
-	ask := func(version int16, name *string, id [16]byte) kmsg.MetadataResponseTopic {
+	request := func(version int16, name *string, id [16]byte) kmsg.MetadataResponseTopic {
 		req := kmsg.NewPtrMetadataRequest()
 		one := kmsg.NewMetadataRequestTopic()
 		one.Topic, one.TopicID = name, id
@@ -91,31 +94,32 @@ func TestB100_null_names_and_ids(t *testing.T) {
 		return do[*kmsg.MetadataResponse](c, version, req).Topics[0]
 	}
 	for version := int16(10); version <= 11; version++ {
-		if got := ask(version, nil, tp.id).ErrorCode; got != 42 {
+		if got := request(version, nil, tp.id).ErrorCode; got != 42 {
 			t.Errorf("v%d null and id: %d", version, got)
 		}
-		if got := ask(version, &tp.name, tp.id).ErrorCode; got != 42 {
+		if got := request(version, &tp.name, tp.id).ErrorCode; got != 42 {
 			t.Errorf("v%d name and id: %d", version, got)
 		}
-		if got := ask(version, nil, [16]byte{}).ErrorCode; got != 42 {
+		if got := request(version, nil, [16]byte{}).ErrorCode; got != 42 {
 			t.Errorf("v%d neither: %d", version, got)
 		}
 	}
 	for version := int16(12); version <= 13; version++ {
-		if got := ask(version, nil, tp.id); got.ErrorCode != 0 || deref(got.Topic) != tp.name || got.TopicID != tp.id || len(got.Partitions) != 1 {
+		if got := request(version, nil, tp.id); got.ErrorCode != 0 || deref(got.Topic) != tp.name || got.TopicID != tp.id || len(got.Partitions) != 1 {
 			t.Errorf("v%d by id: %+v", version, got)
 		}
-		if got := ask(version, nil, [16]byte{9}); got.ErrorCode != 100 || got.Topic != nil || got.TopicID != [16]byte{9} {
+		if got := request(version, nil, [16]byte{9}); got.ErrorCode != 100 || got.Topic != nil || got.TopicID != [16]byte{9} {
 			t.Errorf("v%d unknown id: %+v", version, got)
 		}
-		if got := ask(version, nil, [16]byte{}); got.ErrorCode != 42 {
+		if got := request(version, nil, [16]byte{}); got.ErrorCode != 42 {
 			t.Errorf("v%d neither: %+v", version, got)
 		}
 	}
 }
 
 func TestM058_metadata_of_one_broker(t *testing.T) {
-	// Metadata names the one broker with its listener's address, a controller that is alive, leaders with epochs, no offline replicas, and the operations 3576 and 8096 when asked.
+	// Metadata of a single node returns its address, a live controller, leaders with epochs, no offline replicas and,
+	// on request, the authorized operations.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -155,7 +159,7 @@ func TestM058_metadata_of_one_broker(t *testing.T) {
 }
 
 func TestMetadata_null_and_empty_topics(t *testing.T) {
-	// No topics is all of them in v0 and none from v1 on; null is all from v1 on.
+	// An empty topic list means all topics in v0 and none from v1 on, where null means all.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -181,7 +185,8 @@ func TestMetadata_null_and_empty_topics(t *testing.T) {
 }
 
 func TestB104_internal_topics_have_their_settings(t *testing.T) {
-	// __consumer_offsets is compacted and has the configured number of partitions, also when Metadata's auto-creation makes it; the transaction topic is never made with ordinary settings.
+	// Auto-creation gives __consumer_offsets compaction and the configured partition count, and never creates the
+	// transaction topic with default settings.
 	t.Parallel()
 	c := start(t, "offsets.topic.num.partitions=7", "log.retention.ms=500", "log.retention.check.interval.ms=100", "log.initial.task.delay.ms=1").dial(t)
 	got := c.named(9, true, "__consumer_offsets", "__transaction_state")
@@ -203,7 +208,7 @@ func TestB104_internal_topics_have_their_settings(t *testing.T) {
 			t.Errorf("__transaction_state: cleanup.policy=%s", value)
 		}
 	}
-	// What would expire in an ordinary topic stays: commits outlive the default retention by far.
+	// Committed offsets are not subject to the default log retention.
 	tp, group := c.topic(1), c.groupID()
 	c.mustProduce(tp, 0, plain(1, time.Now().UnixMilli()))
 	c.commitOffset(8, alone(group), tp, 1)
@@ -215,7 +220,8 @@ func TestB104_internal_topics_have_their_settings(t *testing.T) {
 }
 
 func TestDescribeCluster_every_version(t *testing.T) {
-	// DescribeCluster lists the broker, alive as controller; another endpoint type is 114, an unknown one 115; the controller listener the reverse.
+	// DescribeCluster serves each listener's own endpoint type, and returns MISMATCHED_ENDPOINT_TYPE for the other type
+	// and UNSUPPORTED_ENDPOINT_TYPE for an unknown one.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -251,13 +257,15 @@ func TestDescribeCluster_every_version(t *testing.T) {
 	}
 }
 
-func TestM058_replicas_that_are_away(t *testing.T) {
-	// A partition whose only replica is fenced has no leader (5), keeps its ISR and shows it offline; v0 leaves out replicas that are away and says 9; a leader without this listener is 72, up to v5 5.
+func TestM058_offline_replicas(t *testing.T) {
+	// A partition whose only replica is fenced returns LEADER_NOT_AVAILABLE, keeps its ISR and lists the replica as
+	// offline. Metadata v0 omits unavailable replicas and returns REPLICA_NOT_AVAILABLE. A leader without the listener
+	// returns LISTENER_NOT_FOUND from v6 on, and LEADER_NOT_AVAILABLE before.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
-	gone, elsewhere := n.shadow(t, 77), n.shadow(t, 78)
-	for _, s := range []*shadow{gone, elsewhere} {
+	gone, elsewhere := n.fakeBroker(t, 77), n.fakeBroker(t, 78)
+	for _, s := range []*fakeBroker{gone, elsewhere} {
 		req := s.registration()
 		if s == elsewhere {
 			req.Listeners[0].Name = "ELSEWHERE"
@@ -271,9 +279,9 @@ func TestM058_replicas_that_are_away(t *testing.T) {
 		}
 	}
 	made := c.create(7, false,
-		wanted{name: "alone", assignments: map[int32][]int32{0: {77}}},
-		wanted{name: "both", assignments: map[int32][]int32{0: {1, 77}}},
-		wanted{name: "elsewhere", assignments: map[int32][]int32{0: {78}}})
+		topicSpec{name: "alone", assignments: map[int32][]int32{0: {77}}},
+		topicSpec{name: "both", assignments: map[int32][]int32{0: {1, 77}}},
+		topicSpec{name: "elsewhere", assignments: map[int32][]int32{0: {78}}})
 	if made["alone"] != 0 || made["both"] != 0 || made["elsewhere"] != 0 {
 		t.Fatalf("%v", made)
 	}

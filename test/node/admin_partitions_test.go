@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// elected is the answer to ElectLeaders, by partition.
+// elected sends ElectLeaders and returns the top-level and per-partition error codes.
 func elected(c *client, kind int8, topics ...kmsg.ElectLeadersRequestTopic) (top int16, codes map[string][]int16) {
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.Topics = kind, topics
@@ -24,7 +24,8 @@ func elected(c *client, kind int8, topics ...kmsg.ElectLeadersRequestTopic) (top
 }
 
 func TestM051_leaders_on_one_node(t *testing.T) {
-	// M-051 on one node: a partition that its preferred replica leads needs no election (84), by name; of all (null) those are left out; an unknown one is 3; one with a leader needs no unclean election (84); type 2 is 42.
+	// On one node, preferred and unclean elections return ELECTION_NOT_NEEDED for a named partition and omit it for a
+	// null list. Unknown partitions and election types are rejected (M-051).
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -43,7 +44,8 @@ func TestM051_leaders_on_one_node(t *testing.T) {
 }
 
 func TestM050_assignments_on_one_node(t *testing.T) {
-	// M-050 in part: the assignment there is already is a success and no move; an unknown broker, an empty list and a broker twice are 39; an unknown partition is 3; cancelling what does not move is 85; v1 refuses another factor with 38; the list is empty.
+	// On one node, reassignment to the current replicas is a no-op. Invalid replica lists, unknown partitions,
+	// canceling without a reassignment and, in v1, a disallowed replication factor change are rejected (part of M-050).
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -91,7 +93,8 @@ func TestM050_assignments_on_one_node(t *testing.T) {
 }
 
 func TestM027_a_live_broker_is_unregistered(t *testing.T) {
-	// M-027: an unknown broker is 102; a live one is unregistered, its heartbeats are 77 from then on, which /readyz says, and it does not register again before it is started again.
+	// An unregistered live broker gets STALE_BROKER_EPOCH, reports it in /readyz, and registers again only after a
+	// restart. Unregistering an unknown broker returns BROKER_ID_NOT_REGISTERED (M-027).
 	t.Parallel()
 	n := start(t, "broker.heartbeat.interval.ms=100")
 	c := n.dial(t)
@@ -104,7 +107,7 @@ func TestM027_a_live_broker_is_unregistered(t *testing.T) {
 	if resp := do[*kmsg.UnregisterBrokerResponse](c, 0, req); resp.ErrorCode != 0 {
 		t.Fatalf("unregistered: %d", resp.ErrorCode)
 	}
-	for deadline := time.Now().Add(patience); !strings.Contains(n.Log(), "the controller refuses this broker's heartbeats"); {
+	for deadline := time.Now().Add(testTimeout); !strings.Contains(n.Log(), "the controller refuses this broker's heartbeats"); {
 		if time.Now().After(deadline) {
 			t.Fatalf("no heartbeat was refused:\n%s", n.Log())
 		}

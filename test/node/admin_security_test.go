@@ -9,14 +9,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func accessRule(topic string) kmsg.CreateACLsRequestCreation {
+func topicACL(topic string) kmsg.CreateACLsRequestCreation {
 	one := kmsg.NewCreateACLsRequestCreation()
 	one.ResourceType, one.ResourceName, one.Principal, one.Host, one.Operation, one.PermissionType = 2, topic, "User:a", "*", 3, 3
 	return one
 }
 
-func TestM054_access_rules_without_an_authorizer(t *testing.T) {
-	// M-054 on a node as it comes: without an authorizer access rules can be neither seen nor changed, 54 in every item and in Kafka's words, at either listener; a filter or rule with an unknown element ends the connection.
+func TestM054_acls_without_an_authorizer(t *testing.T) {
+	// Without an authorizer, the ACL APIs return SECURITY_DISABLED with Kafka's message on both listeners. An UNKNOWN
+	// element in a filter or ACL closes the connection (M-054).
 	t.Parallel()
 	n := start(t)
 	for name, dial := range map[string]func() *client{"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) }} {
@@ -30,7 +31,7 @@ func TestM054_access_rules_without_an_authorizer(t *testing.T) {
 		if got := do[*kmsg.CreateACLsResponse](c, 3, create); len(got.Results) != 0 {
 			t.Errorf("%s: create nothing: %+v", name, got)
 		}
-		create.Creations = []kmsg.CreateACLsRequestCreation{accessRule("t"), accessRule("u")}
+		create.Creations = []kmsg.CreateACLsRequestCreation{topicACL("t"), topicACL("u")}
 		if got := do[*kmsg.CreateACLsResponse](c, 3, create); len(got.Results) != 2 || got.Results[1].ErrorCode != 54 || deref(got.Results[0].ErrorMessage) != "No Authorizer is configured." {
 			t.Errorf("%s: create: %+v", name, got)
 		}
@@ -51,7 +52,8 @@ func TestM054_access_rules_without_an_authorizer(t *testing.T) {
 }
 
 func TestM054_scram_over_the_wire(t *testing.T) {
-	// M-054: SCRAM credentials are set through a broker or a controller and described by either, by name and all, without salt or keys; each user is answered once, with its own error; a restart keeps them.
+	// SCRAM credentials can be set and described on both listeners and survive a restart. Responses have one result per
+	// user and no salts or keys (M-054).
 	t.Parallel()
 	n := start(t)
 	c, controller := n.dial(t), n.controller(t)
@@ -97,7 +99,7 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 	const want = "a:0/1-4096/2-8192 b:0/2-16384 "
 	check := func(when string) {
 		t.Helper()
-		for deadline := time.Now().Add(patience); describe(c) != want; {
+		for deadline := time.Now().Add(testTimeout); describe(c) != want; {
 			if time.Now().After(deadline) {
 				t.Fatalf("%s: the broker shows %s", when, describe(c))
 			}
@@ -121,7 +123,8 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 }
 
 func TestM054_tokens_over_a_plain_listener(t *testing.T) {
-	// M-054: over a PLAINTEXT listener anybody could ask for a token in anybody's name: every request about tokens is 64, with a secret key and without, at either listener, and names owner and requester as Kafka does.
+	// On PLAINTEXT listeners, every delegation token request returns DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, with or
+	// without a secret key, and reports owner and requester as Kafka does (M-054).
 	t.Parallel()
 	n := start(t, "delegation.token.secret.key=secret")
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
@@ -143,7 +146,8 @@ func TestM054_tokens_over_a_plain_listener(t *testing.T) {
 }
 
 func TestUnregisterControllerOfOneNode(t *testing.T) {
-	// UnregisterController of the active controller is 42, of one that is not there 136, at either listener.
+	// On both listeners, UnregisterController returns INVALID_REQUEST for the active controller and
+	// CONTROLLER_ID_NOT_REGISTERED for an unknown one.
 	t.Parallel()
 	n := start(t)
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
@@ -158,7 +162,9 @@ func TestUnregisterControllerOfOneNode(t *testing.T) {
 }
 
 func TestMutationQuotaOverTheWire(t *testing.T) {
-	// KIP-599 through a broker and at a controller: what is beyond the client's controller mutation quota is 89 from CreateTopics 6 on, with the time to wait in the answer, and the connection is read again only when that is over; an older version is served and told to wait; other clients are not concerned.
+	// Beyond the controller mutation quota (KIP-599), CreateTopics v6 and later returns THROTTLING_QUOTA_EXCEEDED and
+	// mutes the connection for the throttle time. Older versions succeed but are throttled. Other clients are
+	// unaffected.
 	t.Parallel()
 	n := start(t)
 	admin := n.dial(t)
@@ -167,17 +173,17 @@ func TestMutationQuotaOverTheWire(t *testing.T) {
 		t.Fatal(codes)
 	}
 	create := func(c *client, version int16, name string, partitions int32) (code int16, throttle int32) {
-		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, wanted{name: name, partitions: partitions}))
+		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name, partitions: partitions}))
 		return resp.Topics[0].ErrorCode, resp.ThrottleMillis
 	}
 	for name, dial := range map[string]func() *client{"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) }} {
 		slow := dial()
 		slow.id = "slow-" + name
-		// The bucket holds 22 at most, and is overdrawn by three at least.
+		// The token bucket holds at most 22, so this exceeds it by at least three.
 		if code, _ := create(slow, 7, "q-"+name, 25); code != 0 {
 			t.Errorf("%s: from a full bucket: %d", name, code)
 		}
-		since := time.Now() // the wait begins before the answer is here
+		since := time.Now() // throttling starts before the response arrives
 		code, throttle := create(slow, 7, "q-refused-"+name, 1)
 		if code != 89 || throttle <= 0 || throttle > 1600 {
 			t.Errorf("%s: in debt: %d, wait %d ms", name, code, throttle)

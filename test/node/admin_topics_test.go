@@ -11,39 +11,40 @@ import (
 )
 
 func TestM045_create_topics(t *testing.T) {
-	// CreateTopics: each wrong topic gets its own code, alone and among good ones; what is refused at the door is answered last; ValidateOnly creates nothing.
+	// CreateTopics fails each invalid topic independently, and lists topics rejected by the initial checks last.
+	// ValidateOnly creates nothing.
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.freshName()
-	if codes := c.create(7, false, wanted{name: base + ".there"}); codes[base+".there"] != 0 {
+	if codes := c.create(7, false, topicSpec{name: base + ".there"}); codes[base+".there"] != 0 {
 		t.Fatal(codes)
 	}
 	one := []int32{1}
 	rows := map[string]struct {
-		topic wanted
+		topic topicSpec
 		want  int16
 	}{
-		"empty name":               {wanted{name: ""}, 17},
-		"dot":                      {wanted{name: "."}, 17},
-		"two dots":                 {wanted{name: ".."}, 17},
-		"too long":                 {wanted{name: strings.Repeat("x", 250)}, 17},
-		"bad letter":               {wanted{name: base + "/"}, 17},
-		"collides":                 {wanted{name: base + "_there"}, 17},
-		"exists":                   {wanted{name: base + ".there"}, 36},
-		"config value null":        {wanted{name: base + "-null", configs: []string{"retention.ms"}}, 40},
-		"unknown config":           {wanted{name: base + "-unknown", configs: []string{"no.such=1"}}, 40},
-		"config out of range":      {wanted{name: base + "-range", configs: []string{"segment.bytes=1"}}, 40},
-		"assignment and count":     {wanted{name: base + "-both", partitions: 1, factor: 1, assignments: map[int32][]int32{0: one}}, 42},
-		"broker twice":             {wanted{name: base + "-twice", assignments: map[int32][]int32{0: {1, 1}}}, 39},
-		"unknown broker":           {wanted{name: base + "-nobody", assignments: map[int32][]int32{0: {77}}}, 39},
-		"no replicas":              {wanted{name: base + "-none", assignments: map[int32][]int32{0: {}}}, 39},
-		"a hole":                   {wanted{name: base + "-hole", assignments: map[int32][]int32{0: one, 2: one}}, 39},
-		"factor 0":                 {wanted{name: base + "-rf0", partitions: 1, factor: 0, exact: true}, 38},
-		"factor -2":                {wanted{name: base + "-rf-2", partitions: 1, factor: -2, exact: true}, 38},
-		"no partitions":            {wanted{name: base + "-p0", partitions: 0, factor: 1, exact: true}, 37},
-		"partitions -2":            {wanted{name: base + "-p-2", partitions: -2, factor: 1, exact: true}, 37},
-		"factor above the brokers": {wanted{name: base + "-rf2", partitions: 1, factor: 2}, 38},
-		"internal":                 {wanted{name: "__cluster_metadata"}, 42},
+		"empty name":               {topicSpec{name: ""}, 17},
+		"dot":                      {topicSpec{name: "."}, 17},
+		"two dots":                 {topicSpec{name: ".."}, 17},
+		"too long":                 {topicSpec{name: strings.Repeat("x", 250)}, 17},
+		"bad letter":               {topicSpec{name: base + "/"}, 17},
+		"collides":                 {topicSpec{name: base + "_there"}, 17},
+		"exists":                   {topicSpec{name: base + ".there"}, 36},
+		"config value null":        {topicSpec{name: base + "-null", configs: []string{"retention.ms"}}, 40},
+		"unknown config":           {topicSpec{name: base + "-unknown", configs: []string{"no.such=1"}}, 40},
+		"config out of range":      {topicSpec{name: base + "-range", configs: []string{"segment.bytes=1"}}, 40},
+		"assignment and count":     {topicSpec{name: base + "-both", partitions: 1, factor: 1, assignments: map[int32][]int32{0: one}}, 42},
+		"broker twice":             {topicSpec{name: base + "-twice", assignments: map[int32][]int32{0: {1, 1}}}, 39},
+		"unknown broker":           {topicSpec{name: base + "-nobody", assignments: map[int32][]int32{0: {77}}}, 39},
+		"no replicas":              {topicSpec{name: base + "-none", assignments: map[int32][]int32{0: {}}}, 39},
+		"a hole":                   {topicSpec{name: base + "-hole", assignments: map[int32][]int32{0: one, 2: one}}, 39},
+		"factor 0":                 {topicSpec{name: base + "-rf0", partitions: 1, factor: 0, exact: true}, 38},
+		"factor -2":                {topicSpec{name: base + "-rf-2", partitions: 1, factor: -2, exact: true}, 38},
+		"no partitions":            {topicSpec{name: base + "-p0", partitions: 0, factor: 1, exact: true}, 37},
+		"partitions -2":            {topicSpec{name: base + "-p-2", partitions: -2, factor: 1, exact: true}, 37},
+		"factor above the brokers": {topicSpec{name: base + "-rf2", partitions: 1, factor: 2}, 38},
+		"internal":                 {topicSpec{name: "__cluster_metadata"}, 42},
 	}
 	good := 0
 	for name, row := range rows {
@@ -56,23 +57,23 @@ func TestM045_create_topics(t *testing.T) {
 			t.Errorf("%s: %d, want %d", name, codes[row.topic.name], row.want)
 		}
 		good++
-		before, after := wanted{name: base + "-good-" + string(rune('a'+good))}, wanted{name: base + "-good-" + string(rune('A'+good))}
+		before, after := topicSpec{name: base + "-good-" + string(rune('a'+good))}, topicSpec{name: base + "-good-" + string(rune('A'+good))}
 		codes := c.create(7, false, before, row.topic, after)
 		if codes[before.name] != 0 || codes[row.topic.name] != row.want || codes[after.name] != 0 {
 			t.Errorf("%s among good ones: %v", name, codes)
 		}
 	}
-	if codes := c.create(7, false, wanted{name: base + "-twice-named"}, wanted{name: base + "-twice-named"}); codes[base+"-twice-named"] != 42 {
+	if codes := c.create(7, false, topicSpec{name: base + "-twice-named"}, topicSpec{name: base + "-twice-named"}); codes[base+"-twice-named"] != 42 {
 		t.Errorf("named twice: %v", codes)
 	}
 	c.absent(base + "-twice-named")
 
-	last := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, wanted{name: "__cluster_metadata"}, wanted{name: base + "-d"}, wanted{name: base + "-d"}, wanted{name: base + "-last"}))
+	last := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, topicSpec{name: "__cluster_metadata"}, topicSpec{name: base + "-d"}, topicSpec{name: base + "-d"}, topicSpec{name: base + "-last"}))
 	if n := len(last.Topics); n != 3 || last.Topics[0].Topic != base+"-last" || last.Topics[0].ErrorCode != 0 {
 		t.Errorf("order: %+v", last.Topics)
 	}
 
-	resp := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(true, wanted{name: base + "-tried", partitions: 3, configs: []string{"retention.ms=5"}})).Topics[0]
+	resp := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(true, topicSpec{name: base + "-tried", partitions: 3, configs: []string{"retention.ms=5"}})).Topics[0]
 	if resp.ErrorCode != 0 || resp.NumPartitions != 3 || resp.ReplicationFactor != 1 || resp.TopicID == [16]byte{} {
 		t.Errorf("validate only: %+v", resp)
 	}
@@ -80,12 +81,13 @@ func TestM045_create_topics(t *testing.T) {
 }
 
 func TestM045_created_topics_show_their_settings(t *testing.T) {
-	// CreateTopics v5 and up answers with partitions, factor and the effective settings by name; v7 with the topic's id, as Metadata has it.
+	// CreateTopics returns the partition count, replication factor and sorted configs from v5 on, and the topic ID from
+	// v7 on.
 	t.Parallel()
 	c := shared(t).dial(t)
 	for version := int16(2); version <= 7; version++ {
 		name := c.freshName()
-		made := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, wanted{name: name, partitions: 2, factor: 1, configs: []string{"retention.ms=5000"}})).Topics[0]
+		made := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name, partitions: 2, factor: 1, configs: []string{"retention.ms=5000"}})).Topics[0]
 		if made.ErrorCode != 0 {
 			t.Fatalf("v%d: %d", version, made.ErrorCode)
 		}
@@ -111,7 +113,8 @@ func TestM045_created_topics_show_their_settings(t *testing.T) {
 }
 
 func TestB036_factor_and_partitions(t *testing.T) {
-	// On one broker: factor 2 is 38, 0 is 38, -1 the default; partitions 0 is 37, -1 the default; validate_only answers the same and creates nothing.
+	// On one broker, replication factors 2 and 0 and a partition count of 0 are rejected, and -1 selects the default.
+	// validate_only gives the same results.
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.freshName()
@@ -121,7 +124,7 @@ func TestB036_factor_and_partitions(t *testing.T) {
 		want       int16
 	}{{1, 2, 38}, {1, 0, 38}, {1, -1, 0}, {0, 1, 37}, {-1, 1, 0}} {
 		name := base + string(rune('a'+i))
-		w := wanted{name: name, partitions: row.partitions, factor: row.factor, exact: true}
+		w := topicSpec{name: name, partitions: row.partitions, factor: row.factor, exact: true}
 		if codes := c.create(7, true, w); codes[name] != row.want {
 			t.Errorf("%+v, validate only: %d", row, codes[name])
 		}
@@ -133,27 +136,28 @@ func TestB036_factor_and_partitions(t *testing.T) {
 }
 
 func TestB102_existing_and_odd_topics(t *testing.T) {
-	// An existing name is 36; a name twice 42; an assignment beside counts 42; a broker twice or a hole 39.
+	// CreateTopics rejects an existing or duplicate name, an assignment combined with counts, a duplicate replica, and
+	// a gap in partition numbers.
 	t.Parallel()
 	c := shared(t).dial(t)
 	name := c.topic(1).name
 	for version := int16(2); version <= 7; version++ {
-		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, wanted{name: name})).Topics[0]
+		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name})).Topics[0]
 		if resp.ErrorCode != 36 || deref(resp.ErrorMessage) == "" || resp.NumPartitions != -1 && version >= 5 {
 			t.Errorf("v%d: %+v", version, resp)
 		}
 	}
 	base := c.freshName()
 	for i, row := range []struct {
-		topic wanted
+		topic topicSpec
 		want  int16
 	}{
-		{wanted{partitions: 1, factor: 1, assignments: map[int32][]int32{0: {1}}}, 42},
-		{wanted{partitions: 1, assignments: map[int32][]int32{0: {1}}}, 42},
-		{wanted{assignments: map[int32][]int32{0: {1, 1}}}, 39},
-		{wanted{assignments: map[int32][]int32{0: {1}, 2: {1}}}, 39},
-		{wanted{assignments: map[int32][]int32{1: {1}}}, 39},
-		{wanted{assignments: map[int32][]int32{0: {1}, 1: {1}}}, 0},
+		{topicSpec{partitions: 1, factor: 1, assignments: map[int32][]int32{0: {1}}}, 42},
+		{topicSpec{partitions: 1, assignments: map[int32][]int32{0: {1}}}, 42},
+		{topicSpec{assignments: map[int32][]int32{0: {1, 1}}}, 39},
+		{topicSpec{assignments: map[int32][]int32{0: {1}, 2: {1}}}, 39},
+		{topicSpec{assignments: map[int32][]int32{1: {1}}}, 39},
+		{topicSpec{assignments: map[int32][]int32{0: {1}, 1: {1}}}, 0},
 	} {
 		row.topic.name = base + string(rune('a'+i))
 		if codes := c.create(7, false, row.topic); codes[row.topic.name] != row.want {
@@ -163,7 +167,7 @@ func TestB102_existing_and_odd_topics(t *testing.T) {
 			c.absent(row.topic.name)
 		}
 	}
-	twice := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, wanted{name: base + "twice"}, wanted{name: base + "beside"}, wanted{name: base + "twice"}))
+	twice := do[*kmsg.CreateTopicsResponse](c, 7, createRequest(false, topicSpec{name: base + "twice"}, topicSpec{name: base + "beside"}, topicSpec{name: base + "twice"}))
 	for _, topic := range twice.Topics {
 		if want := map[string]int16{base + "twice": 42, base + "beside": 0}[topic.Topic]; topic.ErrorCode != want {
 			t.Errorf("%s: %d, want %d", topic.Topic, topic.ErrorCode, want)
@@ -173,21 +177,21 @@ func TestB102_existing_and_odd_topics(t *testing.T) {
 }
 
 func TestM047_many_partitions(t *testing.T) {
-	// More than 10000 partitions in one request are refused whole with 44; so is a topic whose records are more than 10000.
+	// A request for more than 10000 partitions or metadata records fails with POLICY_VIOLATION.
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.freshName()
-	codes := c.create(7, true, wanted{name: base + "a", partitions: 10001}, wanted{name: base + "b", partitions: 1})
+	codes := c.create(7, true, topicSpec{name: base + "a", partitions: 10001}, topicSpec{name: base + "b", partitions: 1})
 	if codes[base+"a"] != 44 || codes[base+"b"] != 44 {
 		t.Errorf("10001 partitions: %v", codes)
 	}
-	if codes := c.create(7, true, wanted{name: base + "a", partitions: 10000}); codes[base+"a"] != 44 {
+	if codes := c.create(7, true, topicSpec{name: base + "a", partitions: 10000}); codes[base+"a"] != 44 {
 		t.Errorf("10000 partitions: %v", codes)
 	}
-	if codes := c.create(7, true, wanted{name: base + "a", partitions: 9999}); codes[base+"a"] != 0 {
+	if codes := c.create(7, true, topicSpec{name: base + "a", partitions: 9999}); codes[base+"a"] != 0 {
 		t.Errorf("9999 partitions: %v", codes)
 	}
-	if codes := c.create(7, false, wanted{name: base + "c", partitions: 200}); codes[base+"c"] != 0 {
+	if codes := c.create(7, false, topicSpec{name: base + "c", partitions: 200}); codes[base+"c"] != 0 {
 		t.Errorf("200 partitions: %v", codes)
 	}
 	if there := c.awaitTopic(base + "c"); len(there.Partitions) != 200 {
@@ -211,7 +215,8 @@ func (c *client) grow(version int16, validateOnly bool, name string, count int32
 }
 
 func TestM048_create_partitions(t *testing.T) {
-	// CreatePartitions: unknown 3; the same or fewer 37; assignments of another number 39; an unknown broker 39; a topic twice 42; validate_only changes nothing.
+	// CreatePartitions rejects an unknown or duplicate topic, a count that does not increase, and an assignment of the
+	// wrong size or with an unknown broker. validate_only changes nothing.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -257,7 +262,8 @@ func TestM048_create_partitions(t *testing.T) {
 }
 
 func TestM048_delete_topics(t *testing.T) {
-	// DeleteTopics by name and by id: unknown name 3, unknown id 100, neither or both 42, twice 42, a name and its id together 42.
+	// DeleteTopics works by name and by ID. It rejects unknown topics, entries with neither or both, and topics listed
+	// twice in either form.
 	t.Parallel()
 	c := shared(t).dial(t)
 	for version := int16(1); version <= 5; version++ {
@@ -289,7 +295,7 @@ func TestM048_delete_topics(t *testing.T) {
 			codes = append(codes, d.ErrorCode)
 		}
 		slices.Sort(codes)
-		return slices.Compact(codes) // Kafka answers a name and its id once
+		return slices.Compact(codes) // Kafka returns one result for a name and its ID
 	}
 	tp, other := c.topic(1), c.topic(1)
 	for name, row := range map[string]struct {
@@ -325,8 +331,9 @@ func TestM048_delete_topics(t *testing.T) {
 	}
 }
 
-func TestB097_deleting_wakes_who_waits(t *testing.T) {
-	// A Fetch that waits is answered promptly when its topic is deleted; of two deletions one succeeds and the other says 3; the name can be used again at once.
+func TestB097_deletion_completes_waiting_requests(t *testing.T) {
+	// Deleting a topic completes its waiting fetches and frees the name immediately. Of two deletions, exactly one
+	// succeeds.
 	t.Parallel()
 	n := shared(t)
 	c, waiting, rival := n.dial(t), n.dial(t), n.dial(t)
@@ -336,13 +343,13 @@ func TestB097_deleting_wakes_who_waits(t *testing.T) {
 	req := fetchRequest(idle)
 	req.MaxWaitMillis = 30000
 	correlation := waiting.send(12, req)
-	// Five producers go on until they are told that the topic is gone.
+	// Five producers write until the deletion fails their requests.
 	var producers sync.WaitGroup
 	ends := make(chan int16, 5)
 	for i := range 5 {
 		p := n.dial(t)
 		producers.Go(func() {
-			for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+			for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
 				if code := p.produce([]int16{12, 13}[i%2], tp, 0, plain(1, 0)).ErrorCode; code != 0 && code != 6 {
 					ends <- code
 					return
@@ -351,21 +358,21 @@ func TestB097_deleting_wakes_who_waits(t *testing.T) {
 			ends <- 0
 		})
 	}
-	time.Sleep(50 * time.Millisecond) // a fetch that waits leaves no trace
+	time.Sleep(50 * time.Millisecond) // a waiting fetch is not observable
 	begun := time.Now()
 	del := kmsg.NewPtrDeleteTopicsRequest()
 	del.TopicNames, del.TimeoutMillis = []string{tp.name}, 10000
 	other := rival.send(5, del)
 	mine := c.send(5, del)
 	codes := []int16{
-		rival.answer(5, del, other).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
-		c.answer(5, del, mine).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
+		rival.response(5, del, other).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
+		c.response(5, del, mine).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode,
 	}
 	slices.Sort(codes)
 	if !slices.Equal(codes, []int16{0, 3}) {
 		t.Errorf("two deletions: %v", codes)
 	}
-	fetched := waiting.only(waiting.answer(12, req, correlation).(*kmsg.FetchResponse))
+	fetched := waiting.only(waiting.response(12, req, correlation).(*kmsg.FetchResponse))
 	if took := time.Since(begun); took > 10*time.Second || fetched.ErrorCode != 3 && fetched.ErrorCode != 6 && fetched.ErrorCode != 100 {
 		t.Errorf("the fetch: error %d after %s", fetched.ErrorCode, took)
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// filled puts something into a request, so that its answer has items: topic t, group g.
+// filled adds a topic and a group to a request, so that its response has entries.
 func filled(req kmsg.Request, tp topic, group string) {
 	switch req := req.(type) {
 	case *kmsg.ProduceRequest:
@@ -36,13 +36,13 @@ func filled(req kmsg.Request, tp topic, group string) {
 		req.Topics = append(req.Topics, one)
 	case *kmsg.OffsetFetchRequest:
 		req.Group = group
-		asked := kmsg.NewOffsetFetchRequestGroup()
-		asked.Group = group
-		req.Groups = append(req.Groups, asked)
+		requested := kmsg.NewOffsetFetchRequestGroup()
+		requested.Group = group
+		req.Groups = append(req.Groups, requested)
 	case *kmsg.FindCoordinatorRequest:
 		req.CoordinatorKey, req.CoordinatorKeys = group, []string{group}
 	case *kmsg.JoinGroupRequest:
-		*req = *joinRequest(wish{group: fmt.Sprintf("%s-%d", group, req.Version)})
+		*req = *joinRequest(joinSpec{group: fmt.Sprintf("%s-%d", group, req.Version)})
 	case *kmsg.DescribeGroupsRequest:
 		req.Groups = []string{group, group + "-unknown"}
 	case *kmsg.DeleteGroupsRequest:
@@ -53,7 +53,7 @@ func filled(req kmsg.Request, tp topic, group string) {
 		one.MemberID = "m"
 		req.Members = append(req.Members, one)
 	case *kmsg.CreateTopicsRequest:
-		*req = *createRequest(true, wanted{name: tp.name}, wanted{name: tp.name + "-new"})
+		*req = *createRequest(true, topicSpec{name: tp.name}, topicSpec{name: tp.name + "-new"})
 	case *kmsg.DeleteTopicsRequest:
 		req.TopicNames = []string{"no-such-topic"}
 		one := kmsg.NewDeleteTopicsRequestTopic()
@@ -115,7 +115,7 @@ func filled(req kmsg.Request, tp topic, group string) {
 	case *kmsg.DescribeACLsRequest:
 		req.ResourceType, req.ResourcePatternType, req.Operation, req.PermissionType = 1, 1, 1, 1
 	case *kmsg.CreateACLsRequest:
-		req.Creations = append(req.Creations, accessRule("t"))
+		req.Creations = append(req.Creations, topicACL("t"))
 	case *kmsg.DeleteACLsRequest:
 		one := kmsg.NewDeleteACLsRequestFilter()
 		one.ResourceType, one.ResourcePatternType, one.Operation, one.PermissionType = 1, 1, 1, 1
@@ -127,8 +127,9 @@ func filled(req kmsg.Request, tp topic, group string) {
 	}
 }
 
-func TestEveryVersionAnswersExactly(t *testing.T) {
-	// Every API of either listener, in every version it is advertised in, answers in exactly that version's layout: to a request with something in it and to an empty one.
+func TestEveryVersionEncodesExactly(t *testing.T) {
+	// Every advertised API version on both listeners responds in exactly that version's encoding, to both empty and
+	// populated requests.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -146,11 +147,11 @@ func TestEveryVersionAnswersExactly(t *testing.T) {
 			c := dial()
 			for version := api.MinVersion; version <= api.MaxVersion; version++ {
 				if kmsg.Key(api.ApiKey) == kmsg.Produce && version < 3 {
-					continue // advertised for old librdkafka, and refused when used
+					continue // advertised for old librdkafka, but rejected
 				}
 				for _, empty := range []bool{false, true} {
 					if empty && kmsg.Key(api.ApiKey) == kmsg.DescribeACLs {
-						continue // a filter of unknown elements, which ends the connection
+						continue // an UNKNOWN filter element closes the connection
 					}
 					req := kmsg.RequestForKey(api.ApiKey)
 					if d, ok := req.(interface{ Default() }); ok {
@@ -162,7 +163,7 @@ func TestEveryVersionAnswersExactly(t *testing.T) {
 					} else if produce, ok := req.(*kmsg.ProduceRequest); ok {
 						produce.Acks = 1
 					}
-					c.answer(version, req, c.send(version, req))
+					c.response(version, req, c.send(version, req))
 				}
 			}
 		}

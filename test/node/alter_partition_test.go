@@ -7,13 +7,13 @@ import (
 )
 
 func TestE066_alter_partition_is_checked(t *testing.T) {
-	// AlterPartition sent to the controller by a leader, with a leader epoch of one less or more: 74, 41; a partition epoch of one
-	// less or more: 95, 41; by another than the leader: 42; without the leader in the set: 42; with a fenced member: 107; with the
-	// set that there is: 0 and the same epochs; under a broker epoch that is over: 77.
+	// AlterPartition rejects a stale or future leader or partition epoch, a sender that is not the leader, an ISR
+	// without the leader or with a fenced broker, and a stale broker epoch. An unchanged ISR succeeds without an epoch
+	// bump.
 	t.Parallel()
 	n := start(t)
-	leader, fenced := n.shadow(t, 7), n.shadow(t, 8)
-	for _, s := range []*shadow{leader, fenced} {
+	leader, fenced := n.fakeBroker(t, 7), n.fakeBroker(t, 8)
+	for _, s := range []*fakeBroker{leader, fenced} {
 		if code := s.register(); code != 0 {
 			t.Fatalf("registration of %d: %d", s.id, code)
 		}
@@ -35,12 +35,12 @@ func TestE066_alter_partition_is_checked(t *testing.T) {
 	}
 
 	type change struct {
-		by                          *shadow
-		brokerEpoch                 int64 // added to the sender's
-		leaderEpoch, partitionEpoch int32 // added to those that are
-		isr                         []*shadow
+		by                          *fakeBroker
+		brokerEpoch                 int64 // delta from the current epoch
+		leaderEpoch, partitionEpoch int32 // deltas from the current epochs
+		isr                         []*fakeBroker
 	}
-	var at kmsg.AlterPartitionResponseTopicPartition // the state that is
+	var at kmsg.AlterPartitionResponseTopicPartition // current state
 	alter := func(c change) (int16, kmsg.AlterPartitionResponseTopicPartition) {
 		req := kmsg.NewPtrAlterPartitionRequest()
 		req.BrokerID, req.BrokerEpoch = c.by.id, c.by.epoch+c.brokerEpoch
@@ -61,7 +61,7 @@ func TestE066_alter_partition_is_checked(t *testing.T) {
 		}
 		return resp.Topics[0].Partitions[0].ErrorCode, resp.Topics[0].Partitions[0]
 	}
-	alone := []*shadow{leader}
+	alone := []*fakeBroker{leader}
 	code, first := alter(change{by: leader, isr: alone})
 	if code != 0 || first.LeaderID != 7 || len(first.ISR) != 1 {
 		t.Fatalf("the set that there is: %d, %+v", code, first)
@@ -77,8 +77,8 @@ func TestE066_alter_partition_is_checked(t *testing.T) {
 		{"a partition epoch that is over", change{by: leader, partitionEpoch: -1, isr: alone}, 95},
 		{"a partition epoch to come", change{by: leader, partitionEpoch: 1, isr: alone}, 41},
 		{"not by the leader", change{by: fenced, isr: alone}, 42},
-		{"without the leader", change{by: leader, isr: []*shadow{fenced}}, 42},
-		{"with a fenced member", change{by: leader, isr: []*shadow{leader, fenced}}, 107},
+		{"without the leader", change{by: leader, isr: []*fakeBroker{fenced}}, 42},
+		{"with a fenced member", change{by: leader, isr: []*fakeBroker{leader, fenced}}, 107},
 		{"a broker epoch that is over", change{by: leader, brokerEpoch: -1, isr: alone}, 77},
 		{"the set that there is", change{by: leader, isr: alone}, 0},
 	} {

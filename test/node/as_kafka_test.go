@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// What Kafka does with requests that are odd or not quite whole, found by sending it the same ones.
+// These tests pin Apache Kafka's observed behavior for unusual and malformed requests.
 
-// layOut is a request as a frame.
+// layOut encodes a request as a frame.
 func layOut(version int16, req kmsg.Request) []byte {
 	id := "node-test"
 	req.SetVersion(version)
@@ -22,7 +22,7 @@ func layOut(version int16, req kmsg.Request) []byte {
 
 func sized4(b []byte) []byte { return put32(b, 0, int32(len(b)-4)) }
 
-// A collection whose length is null or negative, where the protocol has neither, ends the connection.
+// A null or negative length for a non-nullable array closes the connection.
 func TestCollectionsWithoutALength(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -39,8 +39,8 @@ func TestCollectionsWithoutALength(t *testing.T) {
 	}
 }
 
-// Bytes behind a request are let be.
-func TestBytesBehindARequest(t *testing.T) {
+// Trailing bytes after a request are ignored.
+func TestTrailingRequestBytes(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -54,12 +54,12 @@ func TestBytesBehindARequest(t *testing.T) {
 	}
 }
 
-// Unknown tagged fields of a SyncGroup are skipped, those of its assignments too.
+// Unknown tagged fields in a SyncGroup request and its assignments are skipped.
 func TestSyncGroupWithUnknownTags(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()
-	joined := c.join(3, wish{group: group})
+	joined := c.join(3, joinSpec{group: group})
 	req := kmsg.NewPtrSyncGroupRequest()
 	req.Group, req.Generation, req.MemberID = group, joined.Generation, joined.MemberID
 	kind, protocol := "consumer", *joined.Protocol
@@ -74,7 +74,7 @@ func TestSyncGroupWithUnknownTags(t *testing.T) {
 	}
 }
 
-// An id that was given to a dynamic member is not a static one's: UNKNOWN_SERVER_ERROR, and no member id beside it.
+// A static join with a dynamic member's ID returns UNKNOWN_SERVER_ERROR and no member ID.
 func TestStaticMemberWithADynamicID(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -96,7 +96,7 @@ func TestStaticMemberWithADynamicID(t *testing.T) {
 	}
 }
 
-// A client id of any negative length is none.
+// Any negative client ID length means null.
 func TestClientIDOfNegativeLength(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -106,12 +106,12 @@ func TestClientIDOfNegativeLength(t *testing.T) {
 	}
 }
 
-// To commit for it, to describe and to delete it, the empty group id is a name like any other; OffsetDelete refuses it.
+// OffsetCommit, DescribeGroups and DeleteGroups accept the empty group ID; OffsetDelete rejects it.
 func TestTheGroupWithoutAName(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
-	c.groupID() // has the coordinator found
+	c.groupID() // wait for the coordinator
 	commit := kmsg.NewPtrOffsetCommitRequest()
 	commit.Generation = -1
 	topic := kmsg.NewOffsetCommitRequestTopic()
@@ -139,34 +139,33 @@ func TestTheGroupWithoutAName(t *testing.T) {
 	}
 }
 
-// Metadata says of a name that no topic may have that it is invalid, describes a topic once, and refuses versions 10 and
-// 11 as a whole when one topic is asked for by its id.
+// Metadata rejects invalid topic names, deduplicates topics, and fails a whole v10 or v11 request that contains a topic
+// ID.
 func TestMetadataOfOddRequests(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
-	ask := func(version int16, wanted ...kmsg.MetadataRequestTopic) *kmsg.MetadataResponse {
+	request := func(version int16, topicSpec ...kmsg.MetadataRequestTopic) *kmsg.MetadataResponse {
 		req := kmsg.NewPtrMetadataRequest()
-		req.Topics = wanted
+		req.Topics = topicSpec
 		return do[*kmsg.MetadataResponse](c, version, req)
 	}
 	named := func(name string) kmsg.MetadataRequestTopic { return kmsg.MetadataRequestTopic{Topic: &name} }
 	for _, name := range []string{"", "..", "a b"} {
-		if resp := ask(9, named(name)); resp.Topics[0].ErrorCode != 17 {
+		if resp := request(9, named(name)); resp.Topics[0].ErrorCode != 17 {
 			t.Errorf("%q: %+v", name, resp.Topics[0])
 		}
 	}
-	if resp := ask(9, named(tp.name), named(tp.name)); len(resp.Topics) != 1 {
+	if resp := request(9, named(tp.name), named(tp.name)); len(resp.Topics) != 1 {
 		t.Errorf("twice: %+v", resp.Topics)
 	}
-	resp := ask(10, named(tp.name), kmsg.MetadataRequestTopic{TopicID: tp.id})
+	resp := request(10, named(tp.name), kmsg.MetadataRequestTopic{TopicID: tp.id})
 	if len(resp.Brokers) != 0 || resp.ClusterID != nil || resp.ControllerID != -1 || resp.Topics[0].ErrorCode != 42 || resp.Topics[1].ErrorCode != 42 {
 		t.Errorf("by id: %+v", resp)
 	}
 }
 
-// A Metadata request that asks for any topic by its id is answered for ids alone: a name beside them is neither described
-// nor made.
+// If a Metadata request contains a topic ID, topics given by name are neither described nor created.
 func TestMetadataOfNamesBesideIDs(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -187,7 +186,7 @@ func TestMetadataOfNamesBesideIDs(t *testing.T) {
 	}
 }
 
-// The topic without a name is unknown by its name: not by its id, which nobody has given.
+// An empty topic name is reported as an unknown name, not as an unknown topic ID.
 func TestOffsetsOfTheTopicWithoutAName(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -199,7 +198,7 @@ func TestOffsetsOfTheTopicWithoutAName(t *testing.T) {
 	}
 }
 
-// Of records without timestamps, the first is the newest.
+// If no record has a timestamp, the max timestamp lookup returns the first record.
 func TestNewestOfRecordsWithoutTimestamps(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -209,7 +208,7 @@ func TestNewestOfRecordsWithoutTimestamps(t *testing.T) {
 	c.wantOffset(tp, -3, found{0, -1, c.leaderEpoch(tp)})
 }
 
-// FindCoordinator says NONE for no error, and from version 4 on nothing.
+// On success, FindCoordinator returns the message "NONE" up to v3 and no message from v4 on.
 func TestFindCoordinatorMessages(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -223,7 +222,7 @@ func TestFindCoordinatorMessages(t *testing.T) {
 	}
 }
 
-// A feature level that cannot be is INVALID_UPDATE_VERSION; up to version 1 each feature is answered too.
+// An invalid feature level returns INVALID_UPDATE_VERSION, with per-feature results up to v1.
 func TestUpdateFeaturesCodes(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -241,7 +240,7 @@ func TestUpdateFeaturesCodes(t *testing.T) {
 	}
 }
 
-// DescribeQuorum is about the one partition of the metadata and nothing else, or no entry is answered.
+// DescribeQuorum returns no entries unless the request names exactly the metadata partition.
 func TestDescribeQuorumOfSomethingElse(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -259,7 +258,7 @@ func TestDescribeQuorumOfSomethingElse(t *testing.T) {
 	}
 }
 
-// DescribeCluster says what kind of endpoint it has, also when asked for another.
+// DescribeCluster reports its own endpoint type even if another was requested.
 func TestDescribeClusterOfOtherEndpoints(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -272,8 +271,8 @@ func TestDescribeClusterOfOtherEndpoints(t *testing.T) {
 	}
 }
 
-// Settings that are refused: of all topics at once, of remote storage, and of a broker that needs a restart for them.
-func TestSettingsThatAreRefused(t *testing.T) {
+// Config changes are rejected for the default topic resource, for remote storage, and for static broker settings.
+func TestRejectedConfigChanges(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -299,7 +298,7 @@ func TestSettingsThatAreRefused(t *testing.T) {
 	}
 }
 
-// An assignment of no replicas at all is not the lack of one; half a producer id is no request for a new one.
+// An empty replica assignment is not treated as absent, nor is a producer ID or epoch given without the other.
 func TestEmptyIsNotAbsent(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)

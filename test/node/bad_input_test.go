@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// status is a line of the process's status, in bytes.
+// status returns a memory field of the process's /proc status, in bytes.
 func (n *node) status(t testing.TB, name string) int64 {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.Cmd.Process.Pid))
@@ -39,7 +39,7 @@ func (n *node) status(t testing.TB, name string) int64 {
 	return 0
 }
 
-// sockets is how many files the process has open.
+// sockets returns the number of file descriptors that the process has open.
 func (n *node) sockets(t testing.TB) int {
 	t.Helper()
 	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.Cmd.Process.Pid))
@@ -49,16 +49,16 @@ func (n *node) sockets(t testing.TB) int {
 	return len(entries)
 }
 
-// framed puts a size in front.
+// framed adds the length prefix.
 func framed(b []byte) []byte { return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...) }
 
-// TestB015_lengths_that_lie: requests of some 40 bytes that claim huge arrays, strings or tags close their
-// connection, 50 at a time, and cost the node no memory; others go on.
-func TestB015_lengths_that_lie(t *testing.T) {
+// TestB015_oversized_length_fields: small requests that declare huge arrays, strings or tags close their connections without
+// allocating that memory or affecting other clients.
+func TestB015_oversized_length_fields(t *testing.T) {
 	t.Parallel()
 	n := start(t)
-	calm := n.dial(t)
-	tp := calm.topic(1)
+	noTimeRoll := n.dial(t)
+	tp := noTimeRoll.topic(1)
 	header := func(version string) string { return "0003" + version + "00000001 0001 78" }
 	liars := map[string][]byte{
 		"array of 2^31-1":            framed(unhex(header("0001") + "7fffffff" + strings.Repeat("00", 20))),
@@ -84,14 +84,14 @@ func TestB015_lengths_that_lie(t *testing.T) {
 			var clients []*client
 			for range 50 {
 				c := n.dial(t)
-				_, _ = c.conn.Write(request) // it may be closed while this is written
+				_, _ = c.conn.Write(request) // the server may already have closed
 				clients = append(clients, c)
 			}
 			for _, c := range clients {
 				if tcp, ok := c.conn.(*net.TCPConn); ok {
-					_ = tcp.CloseWrite() // a frame that is never completed ends with its sender
+					_ = tcp.CloseWrite() // end an incomplete frame
 				}
-				_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+				_ = c.conn.SetReadDeadline(time.Now().Add(testTimeout))
 				if got, err := c.frame(); err == nil {
 					t.Fatalf("answered with %x", got)
 				} else if os.IsTimeout(err) {
@@ -104,11 +104,11 @@ func TestB015_lengths_that_lie(t *testing.T) {
 	if grown := n.status(t, "VmHWM") - before; grown > 24<<20 {
 		t.Errorf("the node grew by %d MB", grown>>20)
 	}
-	calm.mustProduce(tp, 0, exampleA())
+	noTimeRoll.mustProduce(tp, 0, exampleA())
 }
 
-// TestS019_gzip_bomb: a batch of a few hundred KB that decompresses to a record of 2 GiB, of which 200 MB
-// come, is refused, quickly and without the memory for it.
+// TestS019_gzip_bomb: a small gzip batch that declares a 2 GiB record and expands to 200 MB is rejected quickly, with
+// bounded memory.
 func TestS019_gzip_bomb(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -119,7 +119,7 @@ func TestS019_gzip_bomb(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _ = w.Write(unhex("feffffff0f 00 00 00 01 f6ffffff0f")) // the record and its value say 2 GiB
+	_, _ = w.Write(unhex("feffffff0f 00 00 00 01 f6ffffff0f")) // record and value lengths of 2 GiB
 	zeros := make([]byte, 1<<20)
 	for range 200 {
 		_, _ = w.Write(zeros)
@@ -132,7 +132,7 @@ func TestS019_gzip_bomb(t *testing.T) {
 	c.mustProduce(tp, 0, exampleA())
 	before := n.status(t, "VmHWM")
 	begun := time.Now()
-	c.refused(9, tp, bomb, 87)
+	c.rejected(9, tp, bomb, 87)
 	if took := time.Since(begun); took > time.Second {
 		t.Errorf("took %v", took)
 	}
@@ -141,7 +141,7 @@ func TestS019_gzip_bomb(t *testing.T) {
 	}
 }
 
-// TestHalf_a_request: a connection cut in the middle of a Produce stores nothing.
+// TestHalf_a_request: a connection closed in the middle of a Produce request stores nothing.
 func TestHalf_a_request(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -164,8 +164,8 @@ func TestHalf_a_request(t *testing.T) {
 	}
 }
 
-// TestB058_broken_clients: connections that are reset or half closed during a long poll, and silent ones with
-// half a frame, are gone soon, with their requests.
+// TestB058_broken_clients: connections that are reset or half-closed during a long poll, or idle in mid-frame, are
+// released promptly along with their requests.
 func TestB058_broken_clients(t *testing.T) {
 	t.Parallel()
 	n := start(t, "connections.max.idle.ms=2000")
@@ -190,7 +190,7 @@ func TestB058_broken_clients(t *testing.T) {
 		_ = broken.conn.(*net.TCPConn).CloseWrite()
 		halves = append(halves, broken)
 	}
-	deadline := time.Now().Add(patience / 2)
+	deadline := time.Now().Add(testTimeout / 2)
 	for _, half := range halves {
 		_ = half.conn.SetReadDeadline(deadline)
 		if _, err := half.frame(); os.IsTimeout(err) {
@@ -205,8 +205,8 @@ func TestB058_broken_clients(t *testing.T) {
 	}
 }
 
-// TestB060_every_version_works: every version of every API that is advertised answers a request of defaults,
-// decodable to the last byte; only Produce 0 to 2 is refused when used.
+// TestB060_every_version_works: every advertised API version returns a fully decodable response to a default request,
+// except Produce v0 to v2.
 func TestB060_every_version_works(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -223,10 +223,10 @@ func TestB060_every_version_works(t *testing.T) {
 				continue
 			}
 			if produce, ok := req.(*kmsg.ProduceRequest); ok {
-				produce.Acks = 1 // 0 is not answered
+				produce.Acks = 1 // acks=0 has no response
 			}
 			if filter, ok := req.(*kmsg.DescribeACLsRequest); ok {
-				filter.ResourceType, filter.ResourcePatternType, filter.Operation, filter.PermissionType = 1, 1, 1, 1 // one of unknown elements is no filter
+				filter.ResourceType, filter.ResourcePatternType, filter.Operation, filter.PermissionType = 1, 1, 1, 1 // ANY; 0 is invalid
 			}
 			if version > req.MaxVersion() {
 				t.Logf("%s v%d is newer than this test knows", kmsg.NameForKey(api.ApiKey), version)
@@ -239,7 +239,7 @@ func TestB060_every_version_works(t *testing.T) {
 					c.closed()
 					return
 				}
-				c.answer(version, req, correlation)
+				c.response(version, req, correlation)
 			})
 		}
 		refuse := n.dial(t)
@@ -256,8 +256,8 @@ func apiVersions() *kmsg.ApiVersionsRequest {
 	return req
 }
 
-// Requests that decode but make little sense, and bytes that almost are requests, neither end the node nor make
-// a handler panic. STELE_NODE_FUZZ=10m keeps at it.
+// Random and slightly corrupted requests neither crash the node nor panic a handler. Set STELE_NODE_FUZZ=10m for a
+// longer run.
 func TestRandom_requests(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -303,8 +303,8 @@ func TestRandom_requests(t *testing.T) {
 		t.Fatalf("the node ended:\n%s", n.Log())
 	default:
 	}
-	if said := n.Log(); strings.Contains(said, "panic") {
-		t.Errorf("a handler panicked:\n%s", said)
+	if output := n.Log(); strings.Contains(output, "panic") {
+		t.Errorf("a handler panicked:\n%s", output)
 	}
 	fresh := n.topicsAnew(t)
 	t.Logf("%d requests, the node then created %s", count, fresh)
@@ -317,7 +317,7 @@ func (n *node) topicsAnew(t testing.TB) string {
 	return tp.name
 }
 
-// randomRequest is a request whose parts are right, or next to right.
+// randomRequest returns a request whose fields are valid or nearly so.
 func randomRequest(r *rand.Rand, tp topic) (int16, kmsg.Request) {
 	pick := func(values ...int64) int64 { return values[r.IntN(len(values))] }
 	odd := func() int64 { return pick(-1<<31, -7, -2, -1, 0, 1, 2, 5, 1000, 1<<31-1) }

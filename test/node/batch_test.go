@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// stamp is the timestamp of the worked examples, in ms.
+// stamp is the timestamp of the example batches, in milliseconds.
 const stamp = int64(1700000000000)
 
 func unhex(s string) []byte {
@@ -22,8 +22,8 @@ func unhex(s string) []byte {
 	return b
 }
 
-// The worked examples: A two records, B a commit marker, C an idempotent record with
-// headers, D, E and S are A in gzip, lz4 and snappy.
+// Example batches: A has two records, B is a commit marker, C has an idempotent record with headers, and D, E and S are
+// A in gzip, lz4 and snappy.
 func exampleA() []byte {
 	return unhex(`0000000000000000 00000047 ffffffff 02 6702d0b7 0000 00000001 0000018bcfe56800 0000018bcfe56805
 		ffffffffffffffff ffff ffffffff 00000002 14 00 00 00 04 6b31 04 7631 00 14 00 0a 02 04 6b32 04 7632 00`)
@@ -63,7 +63,7 @@ type rec struct {
 	key, value []byte
 }
 
-// batch builds what a producer sends.
+// batch encodes records as a producer would.
 func batch(opts record.BuilderOptions, records ...rec) []byte {
 	b := record.NewBuilder(opts)
 	for _, r := range records {
@@ -74,7 +74,7 @@ func batch(opts record.BuilderOptions, records ...rec) []byte {
 	return b.Bytes()
 }
 
-// plain is a batch of n records from a timestamp on, one ms apart.
+// plain returns a batch of n records with timestamps from, from+1 and so on.
 func plain(n int, from int64) []byte {
 	records := make([]rec, n)
 	for i := range records {
@@ -83,7 +83,7 @@ func plain(n int, from int64) []byte {
 	return batch(record.BuilderOptions{}, records...)
 }
 
-// sized is a batch of one record that takes n bytes in all.
+// sized returns a single-record batch of n bytes.
 func sized(n int, timestamp int64) []byte {
 	for size := n - record.HeaderSize; ; size-- {
 		if b := batch(record.BuilderOptions{}, rec{timestamp, nil, make([]byte, size)}); len(b) <= n {
@@ -95,7 +95,7 @@ func sized(n int, timestamp int64) []byte {
 	}
 }
 
-// idempotent is a batch of n records of a producer.
+// idempotent returns a batch of n records from an idempotent producer.
 func idempotent(id int64, epoch int16, sequence int32, n int) []byte {
 	records := make([]rec, n)
 	for i := range records {
@@ -135,7 +135,7 @@ func put64(b []byte, at int, v int64) []byte {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// resealed has the CRC of what it holds now.
+// resealed recomputes a batch's CRC.
 func resealed(b []byte) []byte {
 	binary.BigEndian.PutUint32(b[atCRC:], crc32.Checksum(b[atAttributes:], castagnoli))
 	return b
@@ -149,8 +149,7 @@ func withBody(b []byte, attributes int16, body []byte) []byte {
 	return resealed(b)
 }
 
-// batches cuts what was fetched into batches, and checks that each is whole and has
-// the CRC it says.
+// batches splits fetched bytes into batches and verifies their lengths and CRCs.
 func batches(t testing.TB, b []byte) []record.Batch {
 	t.Helper()
 	var found []record.Batch

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// client is one connection that sends requests as they are given.
+// client sends raw requests over one connection.
 type client struct {
 	t    testing.TB
 	conn net.Conn
@@ -27,12 +27,12 @@ type client struct {
 
 func (n *node) dial(t testing.TB) *client {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", n.addr, patience)
+	conn, err := net.DialTimeout("tcp", n.addr, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(patience))
+	_ = conn.SetDeadline(time.Now().Add(testTimeout))
 	return &client{t: t, conn: conn, id: "node-test"}
 }
 
@@ -55,7 +55,7 @@ func (c *client) write(b []byte) {
 	}
 }
 
-// frame reads one answer whole; an error is the end of the connection.
+// frame reads one response frame.
 func (c *client) frame() ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(c.conn, size[:]); err != nil {
@@ -70,9 +70,8 @@ func (c *client) frame() ([]byte, error) {
 	return b, err
 }
 
-// answer reads the answer to a request that was sent. It must decode to the last
-// byte: laid out again it must be what came.
-func (c *client) answer(version int16, req kmsg.Request, correlation int32) kmsg.Response {
+// response reads the response to a sent request and verifies that it re-encodes to the same bytes.
+func (c *client) response(version int16, req kmsg.Request, correlation int32) kmsg.Response {
 	c.t.Helper()
 	frame, err := c.frame()
 	if err != nil {
@@ -102,16 +101,16 @@ func (c *client) decode(version int16, req kmsg.Request, correlation int32, fram
 	return resp
 }
 
-// do sends one request and reads its answer.
+// do sends a request and returns its response.
 func do[T kmsg.Response](c *client, version int16, req kmsg.Request) T {
 	c.t.Helper()
-	return c.answer(version, req, c.send(version, req)).(T)
+	return c.response(version, req, c.send(version, req)).(T)
 }
 
-// closed fails unless the server ends the connection without another byte.
+// closed fails the test unless the server closes the connection without responding.
 func (c *client) closed() {
 	c.t.Helper()
-	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+	_ = c.conn.SetReadDeadline(time.Now().Add(testTimeout))
 	n, err := c.conn.Read(make([]byte, 1))
 	var timeout net.Error
 	if n != 0 || err == nil || errors.As(err, &timeout) && timeout.Timeout() {
@@ -127,8 +126,7 @@ type topic struct {
 
 var topicNumber atomic.Int32
 
-// topic creates a topic named after the test, with settings name=value, and waits
-// until all its partitions are led.
+// topic creates a topic named after the test, with name=value settings, and waits for its leaders.
 func (c *client) topic(partitions int, settings ...string) topic {
 	c.t.Helper()
 	name := strings.Map(func(r rune) rune {
@@ -144,15 +142,15 @@ func (c *client) createTopic(name string, partitions int, settings ...string) to
 	c.t.Helper()
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = 10000
-	wanted := kmsg.NewCreateTopicsRequestTopic()
-	wanted.Topic, wanted.NumPartitions, wanted.ReplicationFactor = name, int32(partitions), 1
+	topicSpec := kmsg.NewCreateTopicsRequestTopic()
+	topicSpec.Topic, topicSpec.NumPartitions, topicSpec.ReplicationFactor = name, int32(partitions), 1
 	for _, s := range settings {
 		key, value, _ := strings.Cut(s, "=")
 		setting := kmsg.NewCreateTopicsRequestTopicConfig()
 		setting.Name, setting.Value = key, &value
-		wanted.Configs = append(wanted.Configs, setting)
+		topicSpec.Configs = append(topicSpec.Configs, setting)
 	}
-	req.Topics = append(req.Topics, wanted)
+	req.Topics = append(req.Topics, topicSpec)
 	created := do[*kmsg.CreateTopicsResponse](c, 7, req).Topics[0]
 	if created.ErrorCode != 0 {
 		c.t.Fatalf("create %s: error %d %v", name, created.ErrorCode, deref(created.ErrorMessage))
@@ -162,12 +160,12 @@ func (c *client) createTopic(name string, partitions int, settings ...string) to
 	return made
 }
 
-// led waits until Metadata shows that all partitions are led, and each answers. One that is named by its id too is
-// not taken for an earlier topic of its name, which may be shown for a moment.
+// led waits until every partition has a leader that serves requests. If tp has an ID, stale metadata for an earlier
+// topic of that name is ignored.
 func (c *client) led(tp topic, partitions int) {
 	c.t.Helper()
 	var last kmsg.MetadataResponseTopic
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		last = c.metadata(tp)
 		ready := last.ErrorCode == 0 && len(last.Partitions) == partitions && (tp.id == [16]byte{} || last.TopicID == tp.id)
 		for i := 0; ready && i < partitions; i++ {
@@ -186,20 +184,20 @@ func (c *client) led(tp topic, partitions int) {
 func (c *client) metadata(tp topic) kmsg.MetadataResponseTopic {
 	c.t.Helper()
 	req := kmsg.NewPtrMetadataRequest()
-	wanted := kmsg.NewMetadataRequestTopic()
-	wanted.Topic = &tp.name
-	req.Topics = append(req.Topics, wanted)
+	topicSpec := kmsg.NewMetadataRequestTopic()
+	topicSpec.Topic = &tp.name
+	req.Topics = append(req.Topics, topicSpec)
 	return do[*kmsg.MetadataResponse](c, 12, req).Topics[0]
 }
 
-// leaderEpoch is what Metadata says of partition 0, once it is led.
+// leaderEpoch waits for partition 0 to have a leader and returns its epoch.
 func (c *client) leaderEpoch(tp topic) int32 {
 	c.t.Helper()
 	c.led(tp, 1)
 	return c.metadata(tp).Partitions[0].LeaderEpoch
 }
 
-// produceRequest holds records for one partition.
+// produceRequest builds a single-partition Produce request.
 func produceRequest(version, acks int16, tp topic, partition int32, records []byte) *kmsg.ProduceRequest {
 	req := kmsg.NewPtrProduceRequest()
 	req.Version, req.Acks, req.TimeoutMillis = version, acks, 10000
@@ -222,7 +220,7 @@ func addProduce(req *kmsg.ProduceRequest, tp topic, partition int32, records []b
 	req.Topics = append(req.Topics, out)
 }
 
-// produce sends records to one partition with acks=all and returns its answer.
+// produce sends records to one partition with acks=all and returns the result.
 func (c *client) produce(version int16, tp topic, partition int32, records []byte) kmsg.ProduceResponseTopicPartition {
 	c.t.Helper()
 	resp := do[*kmsg.ProduceResponse](c, version, produceRequest(version, -1, tp, partition, records))
@@ -232,7 +230,7 @@ func (c *client) produce(version int16, tp topic, partition int32, records []byt
 	return resp.Topics[0].Partitions[0]
 }
 
-// mustProduce is produce that must succeed; it returns the base offset.
+// mustProduce produces records and returns their base offset, failing the test on error.
 func (c *client) mustProduce(tp topic, partition int32, records []byte) int64 {
 	c.t.Helper()
 	p := c.produce(9, tp, partition, records)
@@ -242,8 +240,8 @@ func (c *client) mustProduce(tp topic, partition int32, records []byte) int64 {
 	return p.BaseOffset
 }
 
-// refused fails unless producing these records gets the error and stores nothing.
-func (c *client) refused(version int16, tp topic, records []byte, want int16) kmsg.ProduceResponseTopicPartition {
+// rejected verifies that producing records returns the error code want and stores nothing.
+func (c *client) rejected(version int16, tp topic, records []byte, want int16) kmsg.ProduceResponseTopicPartition {
 	c.t.Helper()
 	before := c.offset(4, tp, 0, -1, -1).Offset
 	p := c.produce(version, tp, 0, records)
@@ -269,7 +267,7 @@ func at(tp topic, offset int64) position {
 	return position{topic: tp, offset: offset, epoch: -1, last: -1, max: 1 << 20}
 }
 
-// fetchRequest reads positions without waiting.
+// fetchRequest builds a Fetch request that does not wait.
 func fetchRequest(positions ...position) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.MinBytes, req.MaxBytes, req.SessionEpoch = -1, 1, 50<<20, -1
@@ -289,7 +287,7 @@ func fetchRequest(positions ...position) *kmsg.FetchRequest {
 	return req
 }
 
-// fetchAll sends a fetch and checks its answer with a second decoder too.
+// fetchAll sends a fetch and also validates the response with an independent decoder.
 func (c *client) fetchAll(version int16, req *kmsg.FetchRequest) *kmsg.FetchResponse {
 	c.t.Helper()
 	correlation := c.send(version, req)
@@ -297,7 +295,7 @@ func (c *client) fetchAll(version int16, req *kmsg.FetchRequest) *kmsg.FetchResp
 	if err != nil {
 		c.t.Fatalf("Fetch v%d: no answer: %v", version, err)
 	}
-	if err := checkFetchAnswer(version, frame[4:]); err != nil {
+	if err := checkFetchResponse(version, frame[4:]); err != nil {
 		c.t.Fatalf("Fetch v%d: %v", version, err)
 	}
 	return c.decode(version, req, correlation, frame).(*kmsg.FetchResponse)
@@ -309,7 +307,7 @@ func (c *client) fetch(version int16, at position) kmsg.FetchResponseTopicPartit
 	return c.only(c.fetchAll(version, fetchRequest(at)))
 }
 
-// only is the one partition of an answer.
+// only returns the single partition of a response.
 func (c *client) only(resp *kmsg.FetchResponse) kmsg.FetchResponseTopicPartition {
 	c.t.Helper()
 	if resp.ErrorCode != 0 || len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
@@ -318,7 +316,7 @@ func (c *client) only(resp *kmsg.FetchResponse) kmsg.FetchResponseTopicPartition
 	return resp.Topics[0].Partitions[0]
 }
 
-// stored is everything in the log of partition 0 from an offset on.
+// stored fetches the log of partition 0 from offset on.
 func (c *client) stored(tp topic, offset int64) []byte {
 	c.t.Helper()
 	p := c.fetch(11, at(tp, offset))
@@ -328,7 +326,7 @@ func (c *client) stored(tp topic, offset int64) []byte {
 	return p.RecordBatches
 }
 
-// offset asks ListOffsets for one partition.
+// offset sends ListOffsets for one partition.
 func (c *client) offset(version int16, tp topic, partition int32, timestamp int64, epoch int32) kmsg.ListOffsetsResponseTopicPartition {
 	c.t.Helper()
 	return do[*kmsg.ListOffsetsResponse](c, version, offsetsRequest(tp, epoch, timestamp, partition)).Topics[0].Partitions[0]
@@ -348,13 +346,13 @@ func offsetsRequest(tp topic, epoch int32, timestamp int64, partitions ...int32)
 	return req
 }
 
-// found is an answer of ListOffsets in short.
+// found summarizes a ListOffsets result.
 type found struct {
 	offset, timestamp int64
 	epoch             int32
 }
 
-// wantOffset asks at v11 and compares.
+// wantOffset verifies the result of ListOffsets v11.
 func (c *client) wantOffset(tp topic, timestamp int64, want found) {
 	c.t.Helper()
 	p := c.offset(11, tp, 0, timestamp, -1)
@@ -363,32 +361,32 @@ func (c *client) wantOffset(tp topic, timestamp int64, want found) {
 	}
 }
 
-// epochEnd is an answer of OffsetForLeaderEpoch in short.
+// epochEnd summarizes an OffsetForLeaderEpoch result.
 type epochEnd struct {
 	code  int16
 	epoch int32
 	end   int64
 }
 
-// offsetForEpoch asks where an epoch ends; current is the epoch the client believes in.
-func (c *client) offsetForEpoch(version int16, tp topic, partition, current, asked int32) epochEnd {
+// offsetForEpoch sends OffsetForLeaderEpoch with current as the current leader epoch.
+func (c *client) offsetForEpoch(version int16, tp topic, partition, current, requested int32) epochEnd {
 	c.t.Helper()
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	out := kmsg.NewOffsetForLeaderEpochRequestTopic()
 	out.Topic = tp.name
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-	p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, current, asked
+	p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = partition, current, requested
 	out.Partitions = append(out.Partitions, p)
 	req.Topics = append(req.Topics, out)
 	got := do[*kmsg.OffsetForLeaderEpochResponse](c, version, req).Topics[0].Partitions[0]
 	return epochEnd{got.ErrorCode, got.LeaderEpoch, got.EndOffset}
 }
 
-func (c *client) wantEpochEnd(tp topic, current, asked int32, want epochEnd) {
+func (c *client) wantEpochEnd(tp topic, current, requested int32, want epochEnd) {
 	c.t.Helper()
-	if got := c.offsetForEpoch(4, tp, 0, current, asked); got != want {
-		c.t.Errorf("OffsetForLeaderEpoch(%d, %d) of %s: %+v, want %+v", current, asked, tp.name, got, want)
+	if got := c.offsetForEpoch(4, tp, 0, current, requested); got != want {
+		c.t.Errorf("OffsetForLeaderEpoch(%d, %d) of %s: %+v, want %+v", current, requested, tp.name, got, want)
 	}
 }
 
@@ -413,7 +411,7 @@ func (c *client) mustDeleteRecords(tp topic, offset int64) {
 	}
 }
 
-// producerID asks for a producer id.
+// producerID allocates a producer ID.
 func (c *client) producerID() int64 {
 	c.t.Helper()
 	req := kmsg.NewPtrInitProducerIDRequest()

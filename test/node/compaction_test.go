@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// A running node compacts: of a topic with cleanup.policy compact only the last value of a key is left in what is no
-// longer written to, the topic that nobody compacts keeps all, and a change of log.cleaner.threads takes effect at once.
+// Compaction keeps only each key's last value in the inactive segments of a compacted topic, and leaves other topics
+// intact. A change of log.cleaner.threads applies immediately.
 func TestCompaction(t *testing.T) {
 	t.Parallel()
 	n := start(t, "log.cleaner.backoff.ms=20", "log.cleaner.threads=0")
@@ -28,7 +28,7 @@ func TestCompaction(t *testing.T) {
 	if code := c.alter(kmsg.ConfigResourceTypeBroker, "", set("log.cleaner.threads", "1")); code != 0 {
 		t.Fatalf("error %d", code)
 	}
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		left := c.all(compacted)
 		if len(left) <= 2 {
@@ -47,7 +47,7 @@ func TestCompaction(t *testing.T) {
 	}
 }
 
-// all are the batches of partition 0, over all its segments.
+// all fetches every batch of partition 0.
 func (c *client) all(tp topic) (out []record.Batch) {
 	c.t.Helper()
 	end := c.offset(5, tp, 0, -1, -1).Offset

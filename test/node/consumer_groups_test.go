@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// consumerJoin is the first heartbeat of a member of the consumer protocol.
+// consumerJoin builds the ConsumerGroupHeartbeat that joins a group.
 func consumerJoin(group, member string, topics ...string) *kmsg.ConsumerGroupHeartbeatRequest {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.RebalanceTimeoutMillis = group, member, 60000
@@ -21,7 +21,7 @@ func consumerJoin(group, member string, topics ...string) *kmsg.ConsumerGroupHea
 	return req
 }
 
-// consumerBeat is a heartbeat that says nothing new.
+// consumerBeat builds a heartbeat with no changed fields.
 func consumerBeat(group, member string, epoch int32) *kmsg.ConsumerGroupHeartbeatRequest {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = group, member, epoch, -1
@@ -33,8 +33,8 @@ func (c *client) beat(version int16, req *kmsg.ConsumerGroupHeartbeatRequest) *k
 	return do[*kmsg.ConsumerGroupHeartbeatResponse](c, version, req)
 }
 
-// joinConsumer lets a member join, and beats until it is in the epoch of its target and has partitions, or has none to wait
-// for. It gives the epoch.
+// joinConsumer joins a group, sends heartbeats until the member reaches its target assignment, and returns the member
+// epoch.
 func (c *client) joinConsumer(group, member string, tp topic) int32 {
 	c.t.Helper()
 	joined := c.beat(1, consumerJoin(group, member, tp.name))
@@ -45,7 +45,7 @@ func (c *client) joinConsumer(group, member string, tp topic) int32 {
 }
 
 func TestC001_consumer_protocol_off(t *testing.T) {
-	// With group.version at 0 heartbeats and descriptions of consumer groups are answered 35, whole.
+	// With group.version 0, ConsumerGroupHeartbeat and ConsumerGroupDescribe return UNSUPPORTED_VERSION.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -54,7 +54,7 @@ func TestC001_consumer_protocol_off(t *testing.T) {
 		t.Fatalf("downgrade: %+v", resp)
 	}
 	for version := int16(0); version <= 1; version++ {
-		for code := int16(0); code != 35; { // the broker follows soon
+		for code := int16(0); code != 35; { // wait for the broker to apply the change
 			code = c.beat(version, consumerBeat(group, "m", 1)).ErrorCode
 		}
 		req := kmsg.NewPtrConsumerGroupDescribeRequest()
@@ -68,7 +68,8 @@ func TestC001_consumer_protocol_off(t *testing.T) {
 }
 
 func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
-	// Each malformed heartbeat is answered 42 with a message, without a member id and in epoch 0; an empty member id is made by the coordinator in v0 and refused in v1 (C-003); an unknown assignor is 112 (C-004).
+	// Malformed heartbeats return INVALID_REQUEST with a message, no member ID and epoch 0. An empty member ID is
+	// generated in v0 and rejected in v1 (C-003). An unknown assignor returns UNSUPPORTED_ASSIGNOR (C-004).
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, group := c.topic(1), c.groupID()
@@ -106,7 +107,8 @@ func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
 }
 
 func TestC027_offset_fetch_of_members(t *testing.T) {
-	// OffsetFetch v9 of a member of a consumer group: with another epoch 113, of an unknown member 25, without a member as ever.
+	// OffsetFetch v9 returns STALE_MEMBER_EPOCH for a wrong member epoch and UNKNOWN_MEMBER_ID for an unknown member,
+	// and succeeds without a member ID.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, group := c.topic(1), c.groupID()
@@ -130,13 +132,14 @@ func TestC027_offset_fetch_of_members(t *testing.T) {
 }
 
 func TestC031_describe_of_a_mixed_group(t *testing.T) {
-	// ConsumerGroupDescribe v1 says of each member of a mixed group which protocol it speaks, v0 does not; DescribeGroups knows no such group: Dead, 69 from v6 on.
+	// ConsumerGroupDescribe reports each member's protocol from v1 on. DescribeGroups reports a mixed group as Dead,
+	// with GROUP_ID_NOT_FOUND from v6 on.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, group := c.topic(2), c.groupID()
 	c.joinConsumer(group, "native", tp)
 	subscription := kmsg.ConsumerMemberMetadata{Version: 1, Topics: []string{tp.name}}
-	classic := c.join(3, wish{group: group, protocols: []string{"range=" + string(subscription.AppendTo(nil))}})
+	classic := c.join(3, joinSpec{group: group, protocols: []string{"range=" + string(subscription.AppendTo(nil))}})
 	if classic.ErrorCode != 0 {
 		t.Fatalf("a classic member: %+v", classic)
 	}
@@ -166,7 +169,8 @@ func TestC031_describe_of_a_mixed_group(t *testing.T) {
 }
 
 func TestC032_coordinator_moves(t *testing.T) {
-	// A member has something to let go of and another waits for it when the coordinator is killed: on the next one the epochs and states are as before, and the members go on from there.
+	// If the coordinator is killed during a revocation, the new one restores the member epochs and states, and
+	// reconciliation continues.
 	t.Parallel()
 	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "offsets.topic.num.partitions=1", "group.consumer.assignment.interval.ms=0")
 	line := d.until("nodes are ready")
@@ -176,7 +180,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	if _, err := kadm.NewClient(cl).CreateTopic(ctx, 4, 3, nil, "moved"); err != nil {
 		t.Fatal(err)
@@ -209,7 +213,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 		t.Helper()
 		var described kadm.DescribedConsumerGroups
 		for last := ""; described["g"].State == ""; {
-			cl, err := kgo.NewClient(cl.Opts()...) // one that has not heard of the old coordinator
+			cl, err := kgo.NewClient(cl.Opts()...) // without the cached coordinator
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -227,7 +231,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 		return text
 	}
 	for first := beat(consumerJoin("g", "a", "moved")); first.Assignment == nil || len(first.Assignment.Topics) == 0; {
-		first = beat(consumerBeat("g", "a", first.MemberEpoch)) // the coordinator may hear of the topic a moment later
+		first = beat(consumerBeat("g", "a", first.MemberEpoch)) // the coordinator's metadata may lag
 	}
 	beat(consumerJoin("g", "b", "moved"))
 	described, err := kadm.NewClient(cl).DescribeConsumerGroups(ctx, "g")
@@ -267,7 +271,8 @@ func TestC032_coordinator_moves(t *testing.T) {
 }
 
 func TestG037_G039_consumer_groups_among_others(t *testing.T) {
-	// DescribeGroups says Dead of a consumer group, with 69 from v6 on; ListGroups shows it in every version, and filters it by its state and its type.
+	// DescribeGroups reports a consumer group as Dead, with GROUP_ID_NOT_FOUND from v6 on. ListGroups lists it in every
+	// version and filters it by state and type.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, group := c.topic(1), c.groupID()
@@ -292,7 +297,7 @@ func TestG037_G039_consumer_groups_among_others(t *testing.T) {
 }
 
 func TestGroupConfigsTakeEffect(t *testing.T) {
-	// A group's own heartbeat interval is what its members are told, and its own session timeout is when they are removed.
+	// A group's heartbeat interval and session timeout configs override the broker's.
 	t.Parallel()
 	c := start(t, "group.consumer.min.session.timeout.ms=100", "group.consumer.min.heartbeat.interval.ms=10").dial(t)
 	tp, own, other := c.topic(1), c.groupID(), c.groupID()

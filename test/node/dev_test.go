@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// devCluster is a `stele dev` process and what it says.
+// devCluster is a `stele dev` process and its output.
 type devCluster struct {
 	t     *testing.T
 	cmd   *exec.Cmd
@@ -58,10 +58,10 @@ func startDev(t *testing.T, dir string, port int, settings ...string) *devCluste
 	return d
 }
 
-// until reads lines up to one that holds the text.
+// until reads output until a line contains text.
 func (d *devCluster) until(text string) string {
 	d.t.Helper()
-	timeout := time.After(patience)
+	timeout := time.After(testTimeout)
 	var seen []string
 	for {
 		select {
@@ -81,10 +81,10 @@ func (d *devCluster) until(text string) string {
 
 func (d *devCluster) tell(command string) { fmt.Fprintln(d.in, command) }
 
-// takingPorts keeps parallel tests from breaking each other's row of ports.
+// takingPorts serializes port range allocation between parallel tests.
 var takingPorts sync.Mutex
 
-// freePorts is a port from which on those of three nodes are free: two each, ten apart.
+// freePorts returns a base port for three nodes, which use two ports each at intervals of ten.
 func freePorts(t *testing.T) int {
 	t.Helper()
 	takingPorts.Lock()
@@ -103,7 +103,8 @@ func freePorts(t *testing.T) int {
 }
 
 func TestDevelopersCluster(t *testing.T) {
-	// `stele dev` runs three nodes; a record that was acknowledged is there when one is killed, when that one is back and the others stopped in turn, and at the next start; a line that means nothing is answered.
+	// In a three-node `stele dev` cluster, acknowledged records survive a kill, rolling stops and a full restart. An
+	// unknown command prints a message.
 	t.Parallel()
 	dir, port := filepath.Join(t.TempDir(), "dev"), freePorts(t)
 	d := startDev(t, dir, port)
@@ -164,7 +165,8 @@ func TestDevelopersCluster(t *testing.T) {
 }
 
 func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
-	// On three nodes that were never used, and again while each is restarted in turn, fifty groups find a coordinator that takes their member: who is named is the one before long.
+	// On a new three-node cluster and during a rolling restart, fifty groups can join promptly at the broker that
+	// FindCoordinator returns.
 	t.Parallel()
 	d := startDev(t, filepath.Join(t.TempDir(), "dev"), freePorts(t), "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=12")
 	line := d.until("nodes are ready")
@@ -175,9 +177,9 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 	}
 	defer cl.Close()
 
-	// join makes one group stable with a new member, and says how long that took from the moment a coordinator was named.
+	// join brings a group to Stable with a new member and returns the time since FindCoordinator succeeded.
 	join := func(group string) (took time.Duration) {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		var named time.Time
 		member, pause := "", time.NewTicker(10*time.Millisecond)
@@ -198,7 +200,7 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 				named = time.Now()
 			}
 			coordinator := cl.Broker(int(found.Coordinators[0].NodeID))
-			joined, err := joinRequest(wish{group: group, member: member}).RequestWith(ctx, coordinator)
+			joined, err := joinRequest(joinSpec{group: group, member: member}).RequestWith(ctx, coordinator)
 			if err != nil {
 				last = fmt.Sprint("join: ", err)
 				continue
@@ -236,7 +238,7 @@ func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
 		}
 		all.Wait()
 		t.Logf("%s: up to %v", when, time.Duration(longest.Load()))
-		if took := time.Duration(longest.Load()); took > patience {
+		if took := time.Duration(longest.Load()); took > testTimeout {
 			t.Errorf("%s: a group had to wait %v", when, took)
 		}
 	}

@@ -1,8 +1,7 @@
-// Package node tests one whole node from outside: the stele binary as a process, real
-// loopback sockets, and requests laid out by hand in any version of the protocol.
+// Package node tests a stele process from outside, with raw protocol requests of any version over loopback sockets.
+// Start with process_test.go and client_test.go.
 //
-// Most tests share one node and bring their own topics; those that restart or stop a
-// node have one of their own. With STELE_NODE_TARGET=host:port the tests that share a
-// node ask that broker instead, whoever made it: run against Apache Kafka they show
-// where a test, or Stele, is wrong about it.
+// Most tests run in parallel on a shared node and create their own topics; tests that stop or restart a node start
+// their own. Set STELE_NODE_TARGET=host:port to replace the shared node with another broker, for example to check the
+// tests' expectations against Apache Kafka.
 package node

@@ -10,14 +10,14 @@ import (
 	"testing"
 )
 
-// history is a topic of 20 records in three leader epochs: a from 0, b from 10, c from 15.
-// c is also the current one, and between a and b, and b and c, lies an epoch never used.
+// history is a topic with 20 records in three leader epochs: a from offset 0, b from 10, and the current epoch c from
+// 15. Epochs without records lie between them.
 type history struct {
 	topic
 	a, b, c int32
 }
 
-// writeHistory gives each topic the history, restarting the node between epochs.
+// writeHistory writes a history to each topic, restarting the node to bump the epoch.
 func writeHistory(t testing.TB, n *node, names ...string) map[string]history {
 	t.Helper()
 	made := map[string]history{}
@@ -28,7 +28,7 @@ func writeHistory(t testing.TB, n *node, names ...string) map[string]history {
 	for i, size := range []int{10, 5, 5} {
 		if i > 0 {
 			n.restart(t)
-			n.restart(t) // so that an epoch goes by without a record
+			n.restart(t) // create an epoch without records
 			c = n.dial(t)
 		}
 		for _, name := range names {
@@ -70,8 +70,8 @@ var past struct {
 	failed bool
 }
 
-// histories is one node with histories that are only read, but for those in which a test deletes records: such a
-// test has one to itself. The node is shared, and ends with the tests.
+// histories returns the histories on a shared node. They are read-only, except that each test that deletes records has
+// its own.
 func histories(t *testing.T) (*client, map[string]history) {
 	t.Helper()
 	if os.Getenv("STELE_NODE_TARGET") != "" {
@@ -101,7 +101,7 @@ func TestE002_each_epoch_ends_where_the_next_begins(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, h.c, epochEnd{0, h.c, 20})
 }
 
-// TestE003_epoch_never_used: an epoch between a and b that wrote nothing ends where a ends.
+// TestE003_epoch_never_used: an epoch without records has the end offset of the preceding epoch.
 func TestE003_epoch_never_used(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -109,7 +109,7 @@ func TestE003_epoch_never_used(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, h.a+1, epochEnd{0, h.a, 10})
 }
 
-// TestE004_epoch_unknown: an epoch above the current one, and none at all, are answered with (-1, -1) and no error.
+// TestE004_epoch_unknown: a future or undefined epoch returns (-1, -1) without an error.
 func TestE004_epoch_unknown(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -118,7 +118,7 @@ func TestE004_epoch_unknown(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, -1, epochEnd{0, -1, -1})
 }
 
-// TestE005_after_DeleteRecords: DeleteRecords moves the end of an epoch that lies wholly below the log start to it.
+// TestE005_after_DeleteRecords: after DeleteRecords, an epoch entirely below the log start offset ends at that offset.
 func TestE005_after_DeleteRecords(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -131,7 +131,8 @@ func TestE005_after_DeleteRecords(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, h.b, epochEnd{0, h.b, 15})
 }
 
-// TestE006_current_epoch_is_checked: a current epoch that is too old is fenced, too new is unknown, -1 is not checked, -2 is older.
+// TestE006_current_epoch_is_checked: an older current leader epoch, including -2, returns FENCED_LEADER_EPOCH, a newer
+// one returns UNKNOWN_LEADER_EPOCH, and -1 skips the check.
 func TestE006_current_epoch_is_checked(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -142,7 +143,8 @@ func TestE006_current_epoch_is_checked(t *testing.T) {
 	c.wantEpochEnd(h.topic, -2, h.a, epochEnd{74, -1, -1})
 }
 
-// TestE010_versions: OffsetForLeaderEpoch v2, which has no replica id, answers as v4 does; v1 closes the connection.
+// TestE010_versions: OffsetForLeaderEpoch v2, which has no replica ID, gives the same results as v4; v1 closes the
+// connection.
 func TestE010_versions(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -156,8 +158,8 @@ func TestE010_versions(t *testing.T) {
 	c.closed()
 }
 
-// TestE007_unknown_topic_partition_id: an unknown topic or partition is error 3 in OffsetForLeaderEpoch
-// and Fetch v12, an unknown topic id is error 100 in Fetch v13.
+// TestE007_unknown_topic_partition_id: OffsetForLeaderEpoch and Fetch v12 return UNKNOWN_TOPIC_OR_PARTITION for an
+// unknown partition, and Fetch v13 returns UNKNOWN_TOPIC_ID for an unknown topic ID.
 func TestE007_unknown_topic_partition_id(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -182,12 +184,12 @@ func TestE007_unknown_topic_partition_id(t *testing.T) {
 	}
 }
 
-// checkpointOf is the content of a partition's epoch checkpoint.
+// checkpointOf returns the expected contents of leader-epoch-checkpoint.
 func checkpointOf(h history) string {
 	return fmt.Sprintf("0\n3\n%d 0\n%d 10\n%d 15\n", h.a, h.b, h.c)
 }
 
-// wantEnds asks for the pairs of E-002 under the epoch in force now.
+// wantEnds verifies the epoch end offsets of E-002 under the current leader epoch.
 func (c *client) wantEnds(h history) {
 	c.t.Helper()
 	now := c.leaderEpoch(h.topic)
@@ -196,8 +198,7 @@ func (c *client) wantEnds(h history) {
 	c.wantEpochEnd(h.topic, now, h.c, epochEnd{0, h.c, 20})
 }
 
-// TestE011_checkpoint_lost: the checkpoint lists the three epochs in order; deleted while the node is down, it is
-// rebuilt, and the ends of all epochs are as before.
+// TestE011_checkpoint_lost: a deleted leader epoch checkpoint is rebuilt at startup with the same end offsets.
 func TestE011_checkpoint_lost(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -213,8 +214,8 @@ func TestE011_checkpoint_lost(t *testing.T) {
 	n.dial(t).wantEnds(h)
 }
 
-// TestE012_checkpoint_damaged: a checkpoint that counts its lines wrongly is set aside and rebuilt: the node starts, and
-// the ends of all epochs are as before.
+// TestE012_checkpoint_damaged: a leader epoch checkpoint with a wrong entry count is set aside and rebuilt with the
+// same end offsets.
 func TestE012_checkpoint_damaged(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -231,7 +232,7 @@ func TestE012_checkpoint_damaged(t *testing.T) {
 	}
 }
 
-// TestE013_killed: after a kill -9 and a restart the ends of all epochs are as before, under a new current epoch.
+// TestE013_killed: epoch end offsets survive kill -9, and the leader epoch is bumped.
 func TestE013_killed(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -245,10 +246,10 @@ func TestE013_killed(t *testing.T) {
 	}
 }
 
-// TestE014_reigns_without_data: after two restarts without a record, the first of the two reigns ends at
-// the last record's epoch and 20, the current one at itself and 20. ListOffsets of the end gives the
-// leader's epoch, not the last batch's (E-033).
-func TestE014_E033_reigns_without_data(t *testing.T) {
+// TestE014_reigns_without_data: after two restarts without writes, the first empty epoch resolves to the last record's
+// epoch and the current one to itself, both ending at 20. ListOffsets for the latest offset returns the leader's epoch,
+// not the last batch's (E-033).
+func TestE014_E033_epochs_without_data(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "quiet")["quiet"]
@@ -314,8 +315,8 @@ func TestE019_batches_carry_their_epoch(t *testing.T) {
 	}
 }
 
-// TestE020_fenced_names_the_leader: from v16 on, a fetch with an old epoch is told the leader, its epoch and its address; below, only
-// the code. An unknown epoch names no leader.
+// TestE020_fenced_names_the_leader: from Fetch v16 on, FENCED_LEADER_EPOCH includes the current leader, its epoch and
+// its address. UNKNOWN_LEADER_EPOCH never does.
 func TestE020_fenced_names_the_leader(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -343,7 +344,8 @@ func TestE020_fenced_names_the_leader(t *testing.T) {
 	}
 }
 
-// TestE032_special_offsets: the end comes with the leader's epoch, the start with the first; nothing is tiered.
+// TestE032_special_offsets: ListOffsets returns the leader's epoch for the latest offset, the first epoch for the
+// earliest, and no tiered offset.
 func TestE032_special_offsets(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -355,7 +357,8 @@ func TestE032_special_offsets(t *testing.T) {
 	c.wantOffset(h.topic, -6, found{-1, -1, -1})
 }
 
-// TestE034_offsets_by_time: a time is found with its record's epoch; one later than all is not found.
+// TestE034_offsets_by_time: a timestamp lookup returns the matching record's epoch, and nothing for a time after the
+// last record.
 func TestE034_offsets_by_time(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -365,7 +368,8 @@ func TestE034_offsets_by_time(t *testing.T) {
 	c.wantOffset(h.topic, 0, found{0, stamp, h.a})
 }
 
-// TestE038_ListOffsets_checks_the_epoch: ListOffsets with an epoch too old or too new is refused, from the version on that has one.
+// TestE038_ListOffsets_checks_the_epoch: ListOffsets rejects a stale or future current leader epoch in every version
+// that has the field.
 func TestE038_ListOffsets_checks_the_epoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -383,7 +387,8 @@ func TestE038_ListOffsets_checks_the_epoch(t *testing.T) {
 	}
 }
 
-// TestE040_all_deleted: with every record deleted, the start is the end, and both carry the current epoch.
+// TestE040_all_deleted: after all records are deleted, the earliest and latest offsets are equal and carry the current
+// epoch.
 func TestE040_all_deleted(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -393,16 +398,16 @@ func TestE040_all_deleted(t *testing.T) {
 	c.wantOffset(h.topic, -1, found{20, -1, h.c})
 }
 
-// TestB092_end_offsets_of_epochs: end offsets of known, skipped and unknown epochs, below the log start, and under a wrong current
-// epoch.
+// TestB092_end_offsets_of_epochs: OffsetForLeaderEpoch handles known, skipped, unknown and deleted epochs, and a wrong
+// current epoch.
 func TestB092_end_offsets_of_epochs(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
-	for asked, want := range map[int32]epochEnd{
+	for requested, want := range map[int32]epochEnd{
 		h.a: {0, h.a, 10}, h.b - 1: {0, h.a, 10}, h.b: {0, h.b, 15}, h.c - 1: {0, h.b, 15}, h.c: {0, h.c, 20}, h.c + 1: {0, -1, -1}, -1: {0, -1, -1},
 	} {
-		c.wantEpochEnd(h.topic, h.c, asked, want)
+		c.wantEpochEnd(h.topic, h.c, requested, want)
 	}
 	deleted := made["deleted-92"]
 	c.mustDeleteRecords(deleted.topic, 15)

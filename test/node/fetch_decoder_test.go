@@ -6,17 +6,15 @@ import (
 	"fmt"
 )
 
-// fetchTags are the tagged fields that a place in a Fetch answer may have, and the
-// version each came with.
+// The tagged fields allowed at each level of a Fetch response, with their first versions.
 var (
 	partitionTags = map[uint64]int16{0: 12, 1: 12, 2: 12}
 	topTags       = map[uint64]int16{0: 16}
 )
 
-// checkFetchAnswer reads an answer to Fetch, from behind its correlation id, by the
-// protocol's own tables and nothing else: a second opinion beside kmsg's. All bytes must be
-// used, counts must be whole, and what has no value must say so.
-func checkFetchAnswer(version int16, b []byte) error {
+// checkFetchResponse validates a Fetch response, starting after the correlation ID, independently of kmsg. It checks
+// that all bytes are used, that lengths are valid and that absent values are encoded correctly.
+func checkFetchResponse(version int16, b []byte) error {
 	d := &strict{b: b, flexible: version >= 12}
 	d.tags(nil, version) // of the header
 	d.int32()            // throttle time
@@ -70,7 +68,7 @@ func (d *strict) partition(version int16) {
 	d.tags(partitionTags, version)
 }
 
-// strict reads a message and remembers the first thing wrong with it.
+// strict is a decoder that records its first error.
 type strict struct {
 	b        []byte
 	flexible bool
@@ -110,7 +108,7 @@ func (d *strict) uvarint() uint64 {
 	return v
 }
 
-// count is the length of an array; a null one only where it may be.
+// count reads an array length, allowing null only if nullable is set.
 func (d *strict) count(nullable bool) int {
 	n := 0
 	if d.flexible {
@@ -147,7 +145,7 @@ func (d *strict) bytes() int {
 	return n
 }
 
-// tags reads tagged fields, which must be known, in order, and not before their version.
+// tags reads tagged fields, which must be known, ordered and valid in this version.
 func (d *strict) tags(known map[uint64]int16, version int16) {
 	if !d.flexible {
 		return

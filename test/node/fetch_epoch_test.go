@@ -7,7 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestE021_at_and_above_the_end: a fetch at the end is empty after the wait; one above it is out of range, and all offsets are -1.
+// TestE021_at_and_above_the_end: a fetch at the log end waits and returns nothing; a fetch beyond it returns
+// OFFSET_OUT_OF_RANGE with all offsets -1.
 func TestE021_at_and_above_the_end(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -44,7 +45,7 @@ func TestE022_below_the_log_start(t *testing.T) {
 	}
 }
 
-// divergence is what a fetch with a last fetched epoch gets.
+// divergence is the result of a fetch with a last fetched epoch.
 type divergence struct {
 	code    int16
 	epoch   int32
@@ -65,8 +66,8 @@ func (c *client) wantDivergence(h history, offset int64, last int32, want diverg
 	}
 }
 
-// TestE023_divergence: a fetcher whose last epoch ended below its offset is told where; one above every epoch is out of
-// range; one that agrees gets records.
+// TestE023_divergence: Fetch returns a diverging epoch if the last fetched epoch ended below the fetch offset,
+// OFFSET_OUT_OF_RANGE for a future epoch, and records otherwise.
 func TestE023_divergence(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -77,14 +78,14 @@ func TestE023_divergence(t *testing.T) {
 	c.wantDivergence(h, 12, h.a, divergence{0, h.a, 10, false})
 	c.wantDivergence(h, 5, h.c+1, divergence{1, -1, -1, false})
 
-	// A divergence is news: it does not wait.
+	// A diverging fetch returns without waiting.
 	where := at(h.topic, 20)
 	where.last = h.b
 	req := fetchRequest(where)
 	req.MaxWaitMillis = 30000
 	before := time.Now()
 	c.fetchAll(12, req)
-	if waited := time.Since(before); waited > patience/2 {
+	if waited := time.Since(before); waited > testTimeout/2 {
 		t.Errorf("a divergence waited %v", waited)
 	}
 }
@@ -99,8 +100,8 @@ func TestE024_divergence_below_the_log_start(t *testing.T) {
 	c.wantDivergence(h, 11, h.c-1, divergence{1, -1, -1, false})
 }
 
-// TestE025_divergence_above_the_end: above the end a fetcher with the current epoch diverges at the end; without an epoch it is out of
-// range.
+// TestE025_divergence_above_the_end: a fetch beyond the log end diverges at the end if it carries the current epoch,
+// and is out of range without an epoch.
 func TestE025_divergence_above_the_end(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -109,8 +110,8 @@ func TestE025_divergence_above_the_end(t *testing.T) {
 	c.wantDivergence(h, 25, -1, divergence{1, -1, -1, false})
 }
 
-// TestE026_divergence_in_a_session: an incremental session reports a divergence in every answer while it lasts, and leaves the
-// partition out once the fetcher has corrected itself and nothing changes.
+// TestE026_divergence_in_a_session: an incremental session repeats a diverging epoch until the fetcher corrects its
+// offset, then omits the idle partition.
 func TestE026_divergence_in_a_session(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -132,8 +133,8 @@ func TestE026_divergence_in_a_session(t *testing.T) {
 	}
 }
 
-// TestB044_session_remembers_the_epoch: the leader epoch given when a session began is checked in later fetches that do not repeat it; a
-// plain fetch with an older or newer epoch is refused, and -1 skips the check.
+// TestB044_session_remembers_the_epoch: a fetch session keeps validating the leader epoch from its first request. A
+// sessionless fetch rejects a wrong epoch and skips the check for -1.
 func TestB044_session_remembers_the_epoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
@@ -151,8 +152,7 @@ func TestB044_session_remembers_the_epoch(t *testing.T) {
 	}
 }
 
-// TestE029_recreated_topic: once a topic was deleted and made again, its old id is unknown and the new one
-// begins in epoch 0.
+// TestE029_recreated_topic: after a topic is recreated, its old ID is unknown and its leader epoch restarts at 0.
 func TestE029_recreated_topic(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -184,15 +184,14 @@ func (c *client) deleteTopic(tp topic) {
 	if got := do[*kmsg.DeleteTopicsResponse](c, 4, req).Topics[0]; got.ErrorCode != 0 {
 		c.t.Fatalf("delete %s: error %d", tp.name, got.ErrorCode)
 	}
-	for deadline := time.Now().Add(patience); c.offset(4, tp, 0, -1, -1).ErrorCode != 3; {
+	for deadline := time.Now().Add(testTimeout); c.offset(4, tp, 0, -1, -1).ErrorCode != 3; {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("%s is still there", tp.name)
 		}
 	}
 }
 
-// TestE030_leader_leaves_a_long_poll: a fetch that waits at the end is answered, or cut off, as soon as
-// leadership leaves by a controlled shutdown.
+// TestE030_leader_leaves_a_long_poll: a waiting fetch ends as soon as a controlled shutdown removes leadership.
 func TestE030_leader_leaves_a_long_poll(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -210,7 +209,7 @@ func TestE030_leader_leaves_a_long_poll(t *testing.T) {
 			t.Errorf("error %d, want 6 or 74", p.ErrorCode)
 		}
 	}
-	if waited := time.Since(before); waited > patience/2 {
+	if waited := time.Since(before); waited > testTimeout/2 {
 		t.Errorf("the long poll ended only after %v", waited)
 	}
 }

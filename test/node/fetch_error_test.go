@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A fetch that would wait for records is answered at once when one of its partitions is in error, also when that
-// is found before any log is looked at.
+// A partition error completes a fetch immediately, even if it is detected before any log is read.
 func TestFetch_error_ends_the_wait(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)

@@ -10,9 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestB009_aborted_transactions: over the log that Apache Kafka wrote for two transactional producers, every version
-// of a read_committed fetch lists the aborted transactions of the range that is returned, in the order of their
-// offsets, decodable to the last byte by two decoders; read_uncommitted lists none (null).
+// TestB009_aborted_transactions: on a log written by Apache Kafka, every version of a read_committed fetch lists the
+// returned range's aborted transactions in offset order; read_uncommitted returns null.
 func TestB009_aborted_transactions(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -28,7 +27,7 @@ func TestB009_aborted_transactions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// A start that finds no clean marker reads it all.
+	// Remove the clean shutdown marker to force log recovery.
 	if err := os.Remove(filepath.Join(n.dir, ".kafka_cleanshutdown")); err != nil {
 		t.Fatal(err)
 	}
@@ -55,8 +54,8 @@ func TestB009_aborted_transactions(t *testing.T) {
 	}
 }
 
-// TestB009_every_fetch_version: in every version an answer without records, one with a batch, one where one of
-// two partitions is in error and one of a read_committed fetch decode to the last byte, by two decoders.
+// TestB009_every_fetch_version: in every Fetch version, empty, non-empty, partly failed and read_committed responses
+// decode completely with two independent decoders.
 func TestB009_every_fetch_version(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -83,8 +82,7 @@ func TestB009_every_fetch_version(t *testing.T) {
 	}
 }
 
-// TestB011_first_batch_whole: a batch of 300 KB is returned whole to a fetch of one byte, and then the next
-// batches one by one.
+// TestB011_first_batch_whole: a fetch with a one-byte limit returns one complete batch at a time, even one of 300 KB.
 func TestB011_first_batch_whole(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -107,8 +105,8 @@ func TestB011_first_batch_whole(t *testing.T) {
 	}
 }
 
-// TestB096_total_is_bounded: with 20 partitions of 100 KB and room for 300 KB an answer has at most that and one
-// batch more; limits that make no sense are capped, and negative ones harm nobody.
+// TestB096_total_is_bounded: a fetch of 20 partitions exceeds its total limit by at most one batch. Excessive limits
+// are capped, and negative ones are harmless.
 func TestB096_total_is_bounded(t *testing.T) {
 	t.Parallel()
 	n := start(t, "fetch.max.bytes=1000000")
@@ -166,8 +164,8 @@ func TestS043_offset_inside_a_batch(t *testing.T) {
 	}
 }
 
-// TestS044_limits: with batches of 1000 bytes and a limit of 1500 the first is whole and the second cut or
-// absent; with a limit of 10 the first is whole; a partition for which nothing is left is empty.
+// TestS044_limits: the first batch is complete regardless of the limit, a later one may be partial or absent, and
+// partitions beyond the limit are empty.
 func TestS044_limits(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -192,7 +190,7 @@ func TestS044_limits(t *testing.T) {
 	if len(parts) != 2 || len(parts[0].RecordBatches) != 1000 || len(parts[1].RecordBatches) != 0 || parts[1].HighWatermark != 3 {
 		t.Errorf("nothing left: %d and %d bytes", len(parts[0].RecordBatches), len(parts[1].RecordBatches))
 	}
-	// A partition that had nothing does not use up the right to one whole batch.
+	// The first-batch exception applies to the first partition that has records.
 	empty := at(tp, 3)
 	req = fetchRequest(empty, second)
 	req.MaxBytes = 10
@@ -223,8 +221,8 @@ func TestS045_across_segments(t *testing.T) {
 	}
 }
 
-// TestS046_nothing_but_markers_and_empty_batches: a range of emptied batches and of a marker is returned, so
-// that a consumer can move past it.
+// TestS046_nothing_but_markers_and_empty_batches: empty batches and transaction markers are returned, so that a
+// consumer can advance past them.
 func TestS046_nothing_but_markers_and_empty_batches(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -264,7 +262,7 @@ func TestS046_nothing_but_markers_and_empty_batches(t *testing.T) {
 	}
 }
 
-// A long poll is answered as soon as the records are there that it asked for, and not before.
+// A long poll completes as soon as its minimum bytes are available, and not earlier.
 func TestFetch_long_poll_counts_bytes(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -275,7 +273,7 @@ func TestFetch_long_poll_counts_bytes(t *testing.T) {
 	correlation := c.send(12, req)
 	producer.mustProduce(tp, 0, exampleA())
 	producer.mustProduce(tp, 0, exampleA())
-	if p := c.only(c.answer(12, req, correlation).(*kmsg.FetchResponse)); len(p.RecordBatches) != 166 {
+	if p := c.only(c.response(12, req, correlation).(*kmsg.FetchResponse)); len(p.RecordBatches) != 166 {
 		t.Errorf("%d bytes, want 166", len(p.RecordBatches))
 	}
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// hexOf is a file in hex, "" when there is none.
+// hexOf returns a file's contents in hex, or "" if it does not exist.
 func hexOf(t testing.TB, path string) string {
 	t.Helper()
 	b, err := os.ReadFile(path)
@@ -99,7 +99,7 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 		}
 	})
 	t.Run("S024_producer_snapshot", func(t *testing.T) {
-		// Last sequence 9 at offset 9, two records, of time stamp+9.
+		// Last sequence 9 at offset 9, two records, timestamp stamp+9.
 		want := "0000000000000fa0" + "0005" + "00000009" + "0000000000000009" + "00000001" + "0000018bcfe56809" + "ffffffff" + "ffffffffffffffff"
 		got := hexOf(t, n.path("producer", "00000000000000000010.snapshot"))
 		if len(got) != 2*(10+46) || got[:4] != "0001" || got[12:20] != "00000001" || got[20:] != want {
@@ -126,7 +126,7 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 		}
 	})
 
-	// What was stopped cleanly starts as it was.
+	// The state is unchanged after a clean restart.
 	n.run(t)
 	c = n.dial(t)
 	c.led(many, 1)
@@ -139,8 +139,8 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 
 func itoa(n int) string { return string(rune('0' + n)) }
 
-// attempt runs a node that ought to fail, and returns what it said last and its status.
-func attempt(t testing.TB, dir string, set ...string) (said string, status int) {
+// attempt runs a node that is expected to fail and returns its last output and exit status.
+func attempt(t testing.TB, dir string, set ...string) (output string, status int) {
 	t.Helper()
 	args := []string{"serve", "--data-dir", dir, "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen="}
 	for _, s := range set {
@@ -154,7 +154,7 @@ func attempt(t testing.TB, dir string, set ...string) (said string, status int) 
 	return string(out), exit.ExitCode()
 }
 
-// snapshotOf is every file below dir with its content.
+// snapshotOf returns the contents of every file under dir.
 func snapshotOf(t testing.TB, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -173,16 +173,16 @@ func snapshotOf(t testing.TB, dir string) map[string]string {
 	return files
 }
 
-// TestS027_second_process: a second process on the same directory fails and names the lock; the first goes on
-// unharmed.
+// TestS027_second_process: a second process on the same directory fails with an error that names the lock, without
+// affecting the first.
 func TestS027_second_process(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
 	tp := c.topic(1)
-	said, status := attempt(t, n.dir)
-	if status != 1 || !strings.Contains(said, ".lock") || strings.Count(said, "stele: ") != 1 {
-		t.Errorf("status %d: %s", status, said)
+	output, status := attempt(t, n.dir)
+	if status != 1 || !strings.Contains(output, ".lock") || strings.Count(output, "stele: ") != 1 {
+		t.Errorf("status %d: %s", status, output)
 	}
 	c.mustProduce(tp, 0, exampleA())
 	n.restart(t)
@@ -193,8 +193,8 @@ func TestS027_second_process(t *testing.T) {
 	}
 }
 
-// A data directory of another cluster or another node, of a newer version, with metadata that cannot be
-// read, and one that holds something else: one clear line, exit 1, and not a byte changed on disk.
+// A data directory of another cluster, node or newer version, or with unreadable metadata or unrelated files, causes a
+// one-line error and exit status 1, and is left unmodified.
 func TestForeign_data_directories(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -223,15 +223,15 @@ func TestForeign_data_directories(t *testing.T) {
 				t.Fatal(err)
 			}
 			before := snapshotOf(t, n.dir)
-			said, status := attempt(t, n.dir, test.set...)
+			output, status := attempt(t, n.dir, test.set...)
 			var last string
-			for _, line := range strings.Split(said, "\n") {
+			for _, line := range strings.Split(output, "\n") {
 				if strings.HasPrefix(line, "stele: ") {
 					last += line
 				}
 			}
 			if status != 1 || !strings.Contains(last, test.says) || strings.Count(last, "stele: ") != 1 {
-				t.Errorf("status %d, said %q", status, said)
+				t.Errorf("status %d, said %q", status, output)
 			}
 			after := snapshotOf(t, n.dir)
 			for path, content := range before {

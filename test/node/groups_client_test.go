@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// freshName is a name that nothing else has, made of the test's.
+// freshName returns a unique name derived from the test's.
 func (c *client) freshName() string {
 	name := strings.Map(func(r rune) rune {
 		if r == '/' || r == '#' || r == '=' || r == ' ' {
@@ -20,7 +20,7 @@ func (c *client) freshName() string {
 	return fmt.Sprintf("%.60s-%d-%d", name, topicNumber.Add(1), time.Now().UnixMilli()%1e6)
 }
 
-// groupID is a group of one test, whose coordinator is there.
+// groupID returns a unique group ID once its coordinator is ready.
 func (c *client) groupID() string {
 	c.t.Helper()
 	id := c.freshName()
@@ -28,11 +28,11 @@ func (c *client) groupID() string {
 	return id
 }
 
-// coordinator waits until a group's coordinator has been named and answers.
+// coordinator waits until a group's coordinator serves requests.
 func (c *client) coordinator(id string) {
 	c.t.Helper()
 	var last int16
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
 		find := kmsg.NewPtrFindCoordinatorRequest()
 		find.CoordinatorKey = id
 		if last = do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode; last != 0 {
@@ -45,17 +45,17 @@ func (c *client) coordinator(id string) {
 	c.t.Fatalf("group %s has no coordinator: error %d", id, last)
 }
 
-// wish is a JoinGroup in short.
-type wish struct {
+// joinSpec holds the parameters of a JoinGroup request.
+type joinSpec struct {
 	group, member string
 	instance      *string
-	session       int32 // ms; 0: 10 s
-	rebalance     int32 // ms; 0: 10 s
+	session       int32 // milliseconds; default 10 s
+	rebalance     int32 // milliseconds; default 10 s
 	kind          string
-	protocols     []string // name=metadata; none: range=m
+	protocols     []string // name=metadata; default range=m
 }
 
-func joinRequest(w wish) *kmsg.JoinGroupRequest {
+func joinRequest(w joinSpec) *kmsg.JoinGroupRequest {
 	req := kmsg.NewPtrJoinGroupRequest()
 	req.Group, req.MemberID, req.InstanceID = w.group, w.member, w.instance
 	req.SessionTimeoutMillis, req.RebalanceTimeoutMillis, req.ProtocolType = 10000, 10000, "consumer"
@@ -83,19 +83,19 @@ func joinRequest(w wish) *kmsg.JoinGroupRequest {
 	return req
 }
 
-func (c *client) join(version int16, w wish) *kmsg.JoinGroupResponse {
+func (c *client) join(version int16, w joinSpec) *kmsg.JoinGroupResponse {
 	c.t.Helper()
 	return do[*kmsg.JoinGroupResponse](c, version, joinRequest(w))
 }
 
-// beginJoin sends a join and returns how to wait for its answer.
-func (c *client) beginJoin(version int16, w wish) func() *kmsg.JoinGroupResponse {
+// beginJoin sends JoinGroup and returns a function that waits for the response.
+func (c *client) beginJoin(version int16, w joinSpec) func() *kmsg.JoinGroupResponse {
 	c.t.Helper()
 	req := joinRequest(w)
 	correlation := c.send(version, req)
 	return func() *kmsg.JoinGroupResponse {
 		c.t.Helper()
-		return c.answer(version, req, correlation).(*kmsg.JoinGroupResponse)
+		return c.response(version, req, correlation).(*kmsg.JoinGroupResponse)
 	}
 }
 
@@ -126,7 +126,7 @@ func (c *client) beginSync(version int16, group, member string, generation int32
 	correlation := c.send(version, req)
 	return func() *kmsg.SyncGroupResponse {
 		c.t.Helper()
-		return c.answer(version, req, correlation).(*kmsg.SyncGroupResponse)
+		return c.response(version, req, correlation).(*kmsg.SyncGroupResponse)
 	}
 }
 
@@ -168,7 +168,7 @@ type commit struct {
 	metadata  *string
 }
 
-// committer says on whose behalf.
+// committer is the group and member identity of a commit.
 type committer struct {
 	group, member string
 	instance      *string
@@ -202,8 +202,7 @@ func (c *client) commitOffset(version int16, by committer, tp topic, offset int6
 	return c.commitOffsets(version, by, tp, commit{offset: offset, epoch: -1})[0]
 }
 
-// fetchOffsets asks in any version up to 9 for partition 0 of some topics, or for all
-// with nil. The answer is in the form of version 8.
+// fetchOffsets sends OffsetFetch, up to v9, for the given topics or for all if nil, and returns the result in v8 form.
 func (c *client) fetchOffsets(version int16, group string, topics []topic, partitions ...int32) kmsg.OffsetFetchResponseGroup {
 	c.t.Helper()
 	if partitions == nil {
@@ -230,14 +229,14 @@ func (c *client) fetchOffsets(version int16, group string, topics []topic, parti
 		}
 		return out
 	}
-	asked := kmsg.NewOffsetFetchRequestGroup()
-	asked.Group = group
+	requested := kmsg.NewOffsetFetchRequestGroup()
+	requested.Group = group
 	for _, tp := range topics {
 		one := kmsg.NewOffsetFetchRequestGroupTopic()
 		one.Topic, one.TopicID, one.Partitions = tp.name, tp.id, partitions
-		asked.Topics = append(asked.Topics, one)
+		requested.Topics = append(requested.Topics, one)
 	}
-	req.Groups = append(req.Groups, asked)
+	req.Groups = append(req.Groups, requested)
 	resp := do[*kmsg.OffsetFetchResponse](c, version, req)
 	if len(resp.Groups) != 1 {
 		c.t.Fatalf("OffsetFetch v%d: %d groups", version, len(resp.Groups))
@@ -245,7 +244,7 @@ func (c *client) fetchOffsets(version int16, group string, topics []topic, parti
 	return resp.Groups[0]
 }
 
-// stored is one committed offset in short.
+// storedOffset summarizes a committed offset.
 type storedOffset struct {
 	code     int16
 	offset   int64
@@ -276,7 +275,6 @@ func (c *client) wantStored(version int16, group string, tp topic, want storedOf
 	}
 }
 
-// describeGroup asks for one group.
 func (c *client) describeGroup(version int16, group string) kmsg.DescribeGroupsResponseGroup {
 	c.t.Helper()
 	req := kmsg.NewPtrDescribeGroupsRequest()
@@ -291,11 +289,11 @@ func (c *client) wantState(group, want string) {
 	}
 }
 
-// awaitState polls: nothing tells a client that somebody else's request has arrived.
+// awaitState polls until a group is in the given state.
 func (c *client) awaitState(group, want string) {
 	c.t.Helper()
 	got := ""
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		if got = c.describeGroup(5, group).State; got == want {
 			return
 		}
@@ -303,10 +301,10 @@ func (c *client) awaitState(group, want string) {
 	c.t.Fatalf("group %s stays %s, want %s", group, got, want)
 }
 
-// awaitMembers waits until a group has so many members.
+// awaitMembers polls until a group has want members.
 func (c *client) awaitMembers(group string, want int) {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		if len(c.describeGroup(5, group).Members) == want {
 			return
 		}
@@ -331,16 +329,15 @@ func (c *client) listedGroup(version int16, group string, states, types []string
 	return kmsg.ListGroupsResponseGroup{}, false
 }
 
-// stable brings a group of n dynamic members, each on a connection of its own, to
-// Stable, and returns their ids, the leader first.
-func (n *node) stable(t *testing.T, group string, members int, w wish) (clients []*client, ids []string, generation int32) {
+// stable creates a Stable group of dynamic members, each with its own connection. The leader is returned first.
+func (n *node) stable(t *testing.T, group string, members int, w joinSpec) (clients []*client, ids []string, generation int32) {
 	t.Helper()
 	w.group = group
 	for range members {
 		clients = append(clients, n.dial(t))
 		ids = append(ids, clients[len(clients)-1].join(4, w).MemberID)
 	}
-	// The first completes a generation alone; the others make it join again.
+	// The first member completes a generation alone and rejoins when the others arrive.
 	watch := n.dial(t)
 	w.member = ids[0]
 	first := clients[0].join(5, w)

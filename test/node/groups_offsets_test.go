@@ -12,7 +12,8 @@ import (
 )
 
 func TestE106_commit_with_its_epoch(t *testing.T) {
-	// A commit of (1000, epoch 5, "m") at v6 and up comes back with epoch 5 from v5 on; one at v5 with -1; one that was never made with (-1, -1, "").
+	// OffsetFetch v5 and later returns the leader epoch sent in OffsetCommit v6 and later, -1 for an older commit, and
+	// (-1, -1, "") without a commit.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -36,7 +37,7 @@ func TestE106_commit_with_its_epoch(t *testing.T) {
 }
 
 func TestE107_epoch_is_stored_as_sent(t *testing.T) {
-	// A commit with an epoch far above the partition's is stored and returned as it is.
+	// A commit's leader epoch is stored unchanged even if it is far above the partition's.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -54,7 +55,7 @@ func (c *client) removeTopic(tp topic) int16 {
 	return do[*kmsg.DeleteTopicsResponse](c, 5, req).Topics[0].ErrorCode
 }
 
-// recreate deletes a topic and makes it anew.
+// recreate deletes and recreates a topic.
 func (c *client) recreate(tp topic) topic {
 	c.t.Helper()
 	if code := c.removeTopic(tp); code != 0 {
@@ -64,7 +65,7 @@ func (c *client) recreate(tp topic) topic {
 }
 
 func TestE108_offsets_of_a_recreated_topic(t *testing.T) {
-	// After a topic is made anew, OffsetFetch v10 by the new id answers -1 with epoch -1.
+	// After a topic is recreated, OffsetFetch v10 for the new ID returns offset and epoch -1.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -75,7 +76,8 @@ func TestE108_offsets_of_a_recreated_topic(t *testing.T) {
 }
 
 func TestB013_offsets_of_a_deleted_topic(t *testing.T) {
-	// Offsets of a deleted topic are not given to a new one of the same name: fetch by name and by the new id answer -1; a commit by the old id 100, and stores nothing. All of it also after a restart.
+	// A recreated topic inherits no offsets, by name or by ID, and a commit for the old ID returns UNKNOWN_TOPIC_ID,
+	// before and after a restart.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -106,7 +108,7 @@ func TestB013_offsets_of_a_deleted_topic(t *testing.T) {
 }
 
 func TestG054_deleted_topic_loses_its_offsets(t *testing.T) {
-	// When a topic is deleted and made anew, fetches answer -1 and never an offset of the old id.
+	// After a topic is recreated, OffsetFetch never returns an offset of the old topic.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -131,7 +133,7 @@ func TestE109_bytes_in_the_log(t *testing.T) {
 	if codes := c.commitOffsets(8, alone("g1"), orders, commit{3, 1000, 5, &m}, commit{2, 1000, -1, nil}); !slices.Equal(codes, []int16{0, 0}) {
 		t.Fatalf("commit: %v", codes)
 	}
-	c.join(4, wish{group: "g1new"})
+	c.join(4, joinSpec{group: "g1new"})
 	written := n.read(t, n.path("__consumer_offsets", "00000000000000000000.log"))
 	for name, want := range map[string]string{
 		"key of partition 3": "0001 0002 6731 0006 6f7264657273 00000003",
@@ -192,7 +194,7 @@ func TestB017_null_metadata(t *testing.T) {
 }
 
 func TestB093_epoch_over_a_restart(t *testing.T) {
-	// A commit's epoch 3 comes back as 3, and one without comes back as -1, also after kill -9.
+	// A commit's leader epoch, or -1 for none, survives kill -9.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -211,9 +213,10 @@ func TestB093_epoch_over_a_restart(t *testing.T) {
 }
 
 func TestB046_no_coordinator_is_an_error(t *testing.T) {
-	// While a group has no coordinator, OffsetFetch says so in every version: v1 in each partition with offset -1, v2-v7 at the top, v8 and up for the group.
+	// Without a coordinator, OffsetFetch returns an error per partition in v1, at the top level in v2 to v7, and per
+	// group from v8 on.
 	t.Parallel()
-	c := start(t).dial(t) // nothing has asked for a coordinator: its topic is not there
+	c := start(t).dial(t) // __consumer_offsets does not exist yet
 	tp := c.topic(1)
 	for version := int16(1); version <= 10; version++ {
 		found := c.fetchOffsets(version, "g", []topic{tp})
@@ -230,15 +233,16 @@ func TestB046_no_coordinator_is_an_error(t *testing.T) {
 }
 
 func TestB048_who_may_commit(t *testing.T) {
-	// Commits without a generation go to unknown and Empty groups, not to a Stable one (25); with a generation to an unknown group 22 (v8) or 69 (v9); a stale generation 22, a stranger 25.
+	// Unknown and Empty groups accept commits without a generation, but Stable groups do not. A commit with a
+	// generation is rejected if the group or member is unknown or the generation is stale.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	group, empty := c.groupID(), c.freshName()
-	members, ids, _ := n.stable(t, empty, 1, wish{})
+	members, ids, _ := n.stable(t, empty, 1, joinSpec{})
 	members[0].leave(3, empty, leaver{member: ids[0]})
-	_, ids, generation := n.stable(t, group, 1, wish{})
+	_, ids, generation := n.stable(t, group, 1, joinSpec{})
 	instance := "i9"
 	for name, x := range map[string]struct {
 		version int16
@@ -262,7 +266,8 @@ func TestB048_who_may_commit(t *testing.T) {
 }
 
 func TestG041_simple_consumer(t *testing.T) {
-	// A commit with generation -1 to an unknown group makes a simple group, listed with no type; with generation 0 and a member 22 up to v8, 69 from v9.
+	// A commit with generation -1 creates a simple group without a protocol type. With a generation, an unknown group
+	// returns ILLEGAL_GENERATION up to v8 and GROUP_ID_NOT_FOUND from v9 on.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -285,13 +290,13 @@ func TestG041_simple_consumer(t *testing.T) {
 }
 
 func TestG042_commit_to_an_empty_group(t *testing.T) {
-	// When the members are gone, an administrator may commit, and an old member is answered 25.
+	// An Empty group accepts an administrator's commit and returns UNKNOWN_MEMBER_ID to a former member.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	group := c.groupID()
-	members, ids, generation := n.stable(t, group, 1, wish{})
+	members, ids, generation := n.stable(t, group, 1, joinSpec{})
 	members[0].leave(3, group, leaver{member: ids[0]})
 	if code := c.commitOffset(8, alone(group), tp, 5); code != 0 {
 		t.Errorf("administrator: %d", code)
@@ -303,17 +308,18 @@ func TestG042_commit_to_an_empty_group(t *testing.T) {
 }
 
 func TestG043_commit_while_preparing(t *testing.T) {
-	// To a Stable group a commit without identity is answered 25; while a rebalance is prepared a member's is taken.
+	// A Stable group returns UNKNOWN_MEMBER_ID for a commit without a member ID; a member may commit in
+	// PreparingRebalance.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	group := c.groupID()
-	_, ids, generation := n.stable(t, group, 1, wish{})
+	_, ids, generation := n.stable(t, group, 1, joinSpec{})
 	if code := c.commitOffset(8, alone(group), tp, 5); code != 25 {
 		t.Errorf("no identity: %d", code)
 	}
-	n.dial(t).beginJoin(3, wish{group: group})
+	n.dial(t).beginJoin(3, joinSpec{group: group})
 	c.awaitState(group, "PreparingRebalance")
 	if code := c.commitOffset(8, committer{group, ids[0], nil, generation}, tp, 5); code != 0 {
 		t.Errorf("member: %d", code)
@@ -321,18 +327,18 @@ func TestG043_commit_while_preparing(t *testing.T) {
 }
 
 func TestG044_commit_while_completing(t *testing.T) {
-	// While a rebalance completes, a member's commit is answered 27.
+	// A commit in CompletingRebalance returns REBALANCE_IN_PROGRESS.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
 	group := c.groupID()
-	joined := c.join(3, wish{group: group})
+	joined := c.join(3, joinSpec{group: group})
 	if code := c.commitOffset(8, committer{group, joined.MemberID, nil, joined.Generation}, tp, 5); code != 27 {
 		t.Errorf("%d", code)
 	}
 }
 
-// subscription is the metadata of a consumer that reads one topic.
+// subscription returns the JoinGroup metadata of a consumer of one topic.
 func subscription(topic string) string {
 	meta := kmsg.NewConsumerMemberMetadata()
 	meta.Topics = []string{topic}
@@ -360,13 +366,14 @@ func (c *client) deleteOffsets(group string, topics ...string) (int16, []int16) 
 }
 
 func TestG053_offset_delete(t *testing.T) {
-	// OffsetDelete of a subscribed topic is answered 86, of another 0, of an unknown one 3, in the request's order; of a group of another type with members 68; of an unknown group 69.
+	// OffsetDelete succeeds only for existing, unsubscribed topics, with results in request order. It rejects unknown
+	// groups and non-consumer groups that have members.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	subscribed, other := c.topic(1), c.topic(1)
 	group, connect := c.groupID(), c.freshName()
-	_, ids, generation := n.stable(t, group, 1, wish{protocols: []string{"range=" + subscription(subscribed.name)}})
+	_, ids, generation := n.stable(t, group, 1, joinSpec{protocols: []string{"range=" + subscription(subscribed.name)}})
 	by := committer{group, ids[0], nil, generation}
 	c.commitOffset(8, by, subscribed, 1)
 	c.commitOffset(8, by, other, 2)
@@ -375,7 +382,7 @@ func TestG053_offset_delete(t *testing.T) {
 	}
 	c.wantStored(8, group, subscribed, storedOffset{0, 1, -1, ""})
 	c.wantStored(8, group, other, storedOffset{0, -1, -1, ""})
-	joined := c.join(3, wish{group: connect, kind: "connect"})
+	joined := c.join(3, joinSpec{group: connect, kind: "connect"})
 	if joined.ErrorCode != 0 {
 		t.Fatalf("join: %d", joined.ErrorCode)
 	}
@@ -388,7 +395,8 @@ func TestG053_offset_delete(t *testing.T) {
 }
 
 func TestG045_metadata_too_long(t *testing.T) {
-	// Of metadata of 4096 and of 4097 characters in one request, the first is stored and the second answered 12; an unknown partition between them 3.
+	// Within one request, metadata of 4096 characters is stored, 4097 returns OFFSET_METADATA_TOO_LARGE, and an unknown
+	// partition fails independently.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -402,7 +410,8 @@ func TestG045_metadata_too_long(t *testing.T) {
 }
 
 func TestOffsetFetch_several_groups(t *testing.T) {
-	// OffsetFetch v8 and up answers several groups in their order; null topics are all that a group has.
+	// From v8 on, OffsetFetch returns several groups in request order; a null topic list selects all of a group's
+	// offsets.
 	t.Parallel()
 	c := shared(t).dial(t)
 	one, two := c.topic(1), c.topic(1)
@@ -412,9 +421,9 @@ func TestOffsetFetch_several_groups(t *testing.T) {
 	for version := int16(8); version <= 10; version++ {
 		req := kmsg.NewPtrOffsetFetchRequest()
 		for _, id := range []string{second, first, second + "-none"} {
-			asked := kmsg.NewOffsetFetchRequestGroup()
-			asked.Group = id
-			req.Groups = append(req.Groups, asked)
+			requested := kmsg.NewOffsetFetchRequestGroup()
+			requested.Group = id
+			req.Groups = append(req.Groups, requested)
 		}
 		resp := do[*kmsg.OffsetFetchResponse](c, version, req)
 		if len(resp.Groups) != 3 || resp.Groups[0].Group != second || resp.Groups[1].Group != first || len(resp.Groups[2].Topics) != 0 {

@@ -13,13 +13,14 @@ import (
 var memberID = regexp.MustCompile(`^node-test-[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$`)
 
 func TestG001_first_join_gets_an_id(t *testing.T) {
-	// JoinGroup v4 and up with no member id is answered 79 with <client>-<uuid>, and the group is listed as Empty.
+	// From v4 on, a JoinGroup without a member ID returns MEMBER_ID_REQUIRED with <client>-<uuid>, and the group is
+	// listed as Empty.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
 	for version := int16(4); version <= 9; version++ {
-		joined := c.join(version, wish{group: group})
+		joined := c.join(version, joinSpec{group: group})
 		if joined.ErrorCode != 79 || !memberID.MatchString(joined.MemberID) || joined.Generation != -1 || len(joined.Members) != 0 || joined.LeaderID != "" {
 			t.Errorf("v%d: %+v", version, joined)
 		}
@@ -30,13 +31,13 @@ func TestG001_first_join_gets_an_id(t *testing.T) {
 }
 
 func TestG002_old_versions_join_at_once(t *testing.T) {
-	// JoinGroup v3 with no member id is parked, and answered after group.initial.rebalance.delay.ms.
+	// JoinGroup v3 without a member ID completes after group.initial.rebalance.delay.ms.
 	t.Parallel()
 	n := start(t, "group.initial.rebalance.delay.ms=700")
 	c := n.dial(t)
 	group := c.groupID()
 	begun := time.Now()
-	joined := c.join(3, wish{group: group})
+	joined := c.join(3, joinSpec{group: group})
 	if took := time.Since(begun); took < 700*time.Millisecond {
 		t.Errorf("answered after %s", took)
 	}
@@ -46,13 +47,14 @@ func TestG002_old_versions_join_at_once(t *testing.T) {
 }
 
 func TestB021_ids_by_version(t *testing.T) {
-	// JoinGroup v0-v3 joins directly with a fresh id, v4 and up gets error 79; a static member joins directly in v5 and up.
+	// JoinGroup up to v3 joins directly with a new member ID; later versions return MEMBER_ID_REQUIRED, except to
+	// static members.
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.groupID()
 	for version := int16(0); version <= 9; version++ {
 		group := base + "-" + string(rune('0'+version))
-		joined := c.join(version, wish{group: group})
+		joined := c.join(version, joinSpec{group: group})
 		if version < 4 {
 			if joined.ErrorCode != 0 || joined.MemberID == "" || joined.Generation != 1 || deref(joined.Protocol) != "range" || len(joined.Members) != 1 {
 				t.Errorf("v%d: %+v", version, joined)
@@ -62,7 +64,7 @@ func TestB021_ids_by_version(t *testing.T) {
 		}
 		if version >= 5 {
 			instance := "i1"
-			static := c.join(version, wish{group: group + "-static", instance: &instance})
+			static := c.join(version, joinSpec{group: group + "-static", instance: &instance})
 			if static.ErrorCode != 0 || !strings.HasPrefix(static.MemberID, "i1-") || static.Generation < 1 {
 				t.Errorf("v%d static: %+v", version, static)
 			}
@@ -71,11 +73,11 @@ func TestB021_ids_by_version(t *testing.T) {
 }
 
 func TestG007_empty_group_id(t *testing.T) {
-	// Group "" is answered 24 by JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
+	// JoinGroup, SyncGroup, Heartbeat and LeaveGroup return INVALID_GROUP_ID for an empty group ID.
 	t.Parallel()
 	c := shared(t).dial(t)
 	c.groupID()
-	if joined := c.join(9, wish{member: "m"}); joined.ErrorCode != 24 || joined.MemberID != "m" {
+	if joined := c.join(9, joinSpec{member: "m"}); joined.ErrorCode != 24 || joined.MemberID != "m" {
 		t.Errorf("join: %+v", joined)
 	}
 	if code := c.sync(5, "", "m", 1).ErrorCode; code != 24 {
@@ -90,23 +92,24 @@ func TestG007_empty_group_id(t *testing.T) {
 }
 
 func TestG008_unknown_group(t *testing.T) {
-	// JoinGroup with a member id to a group that does not exist is answered 25, the id echoed.
+	// JoinGroup with a member ID for an unknown group returns UNKNOWN_MEMBER_ID and echoes the ID.
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()
-	if joined := c.join(9, wish{group: group, member: "m"}); joined.ErrorCode != 25 || joined.MemberID != "m" || joined.Protocol != nil {
+	if joined := c.join(9, joinSpec{group: group, member: "m"}); joined.ErrorCode != 25 || joined.MemberID != "m" || joined.Protocol != nil {
 		t.Errorf("%+v", joined)
 	}
 }
 
 func TestG009_inconsistent_protocols(t *testing.T) {
-	// A join to a Stable consumer group with another type or no common protocol is answered 23; the group is undisturbed.
+	// A join with a different protocol type or no common protocol returns INCONSISTENT_GROUP_PROTOCOL and leaves the
+	// group Stable.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
-	members, ids, generation := n.stable(t, group, 1, wish{})
-	for name, w := range map[string]wish{
+	members, ids, generation := n.stable(t, group, 1, joinSpec{})
+	for name, w := range map[string]joinSpec{
 		"type":      {group: group, kind: "connect"},
 		"protocols": {group: group, protocols: []string{"sticky=m"}},
 	} {
@@ -121,12 +124,12 @@ func TestG009_inconsistent_protocols(t *testing.T) {
 }
 
 func TestG010_empty_protocols(t *testing.T) {
-	// A join to an Empty group with type "" or without protocols is answered 23.
+	// A join to an Empty group without a protocol type or protocols returns INCONSISTENT_GROUP_PROTOCOL.
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()
-	c.join(4, wish{group: group})
-	for name, w := range map[string]wish{
+	c.join(4, joinSpec{group: group})
+	for name, w := range map[string]joinSpec{
 		"type":      {group: group, kind: "-"},
 		"protocols": {group: group, protocols: []string{}},
 	} {
@@ -138,17 +141,18 @@ func TestG010_empty_protocols(t *testing.T) {
 }
 
 func TestG020_static_restart_of_a_follower(t *testing.T) {
-	// A static follower that joins again with no id gets a new one at the same generation and its old assignment; the old id is fenced; no one else notices.
+	// A restarted static follower gets a new member ID with the same generation and assignment, and its old ID is
+	// fenced.
 	t.Parallel()
 	n := shared(t)
 	a, s := n.dial(t), n.dial(t)
 	group := a.groupID()
-	w := wish{group: group}
+	w := joinSpec{group: group}
 	w.member = a.join(4, w).MemberID
 	leader := w.member
 	a.join(5, w)
 	instance := "i1"
-	static := s.beginJoin(5, wish{group: group, instance: &instance})
+	static := s.beginJoin(5, joinSpec{group: group, instance: &instance})
 	n.dial(t).awaitMembers(group, 2)
 	joined := a.join(5, w)
 	second := static()
@@ -158,7 +162,7 @@ func TestG020_static_restart_of_a_follower(t *testing.T) {
 	a.sync(4, group, leader, joined.Generation, leader+"=a0", second.MemberID+"=a1")
 	s.sync(4, group, second.MemberID, joined.Generation)
 
-	again := s.join(9, wish{group: group, instance: &instance})
+	again := s.join(9, joinSpec{group: group, instance: &instance})
 	if again.ErrorCode != 0 || again.Generation != joined.Generation || again.LeaderID != leader || again.MemberID == second.MemberID || len(again.Members) != 0 || again.SkipAssignment {
 		t.Errorf("the replacement: %+v", again)
 	}
@@ -173,10 +177,10 @@ func TestG020_static_restart_of_a_follower(t *testing.T) {
 	}
 }
 
-// staticLeader makes a Stable group whose one member is static.
+// staticLeader creates a Stable group with one static member.
 func staticLeader(c *client, group, instance string) (member string, generation int32) {
 	c.t.Helper()
-	joined := c.join(5, wish{group: group, instance: &instance})
+	joined := c.join(5, joinSpec{group: group, instance: &instance})
 	if joined.ErrorCode != 0 {
 		c.t.Fatalf("join: %+v", joined)
 	}
@@ -187,13 +191,14 @@ func staticLeader(c *client, group, instance string) (member string, generation 
 }
 
 func TestG021_static_restart_of_a_leader(t *testing.T) {
-	// A static leader that joins again: v9 names the new id as leader, lists the members and skips the assignment; v8 names the old id and lists none.
+	// For a restarted static leader, JoinGroup v9 returns the new ID as leader, the members and SkipAssignment; v8
+	// returns the old ID and no members.
 	t.Parallel()
 	c := shared(t).dial(t)
 	base := c.groupID()
 	instance := "i1"
 	old, generation := staticLeader(c, base+"9", instance)
-	nine := c.join(9, wish{group: base + "9", instance: &instance})
+	nine := c.join(9, joinSpec{group: base + "9", instance: &instance})
 	if nine.ErrorCode != 0 || nine.Generation != generation || nine.LeaderID != nine.MemberID || nine.MemberID == old || len(nine.Members) != 1 || !nine.SkipAssignment {
 		t.Errorf("v9: %+v", nine)
 	}
@@ -201,7 +206,7 @@ func TestG021_static_restart_of_a_leader(t *testing.T) {
 		t.Errorf("v9 sync: %+v", synced)
 	}
 	old, generation = staticLeader(c, base+"8", instance)
-	eight := c.join(8, wish{group: base + "8", instance: &instance})
+	eight := c.join(8, joinSpec{group: base + "8", instance: &instance})
 	if eight.ErrorCode != 0 || eight.Generation != generation || eight.LeaderID != old || len(eight.Members) != 0 {
 		t.Errorf("v8: %+v", eight)
 	}
@@ -211,7 +216,8 @@ func TestG021_static_restart_of_a_leader(t *testing.T) {
 }
 
 func TestG025_fenced_instance(t *testing.T) {
-	// After a second process took over an instance id, every API answers the first one 82; an administrator removes the member by its instance id alone.
+	// After a second process takes over an instance ID, every API returns FENCED_INSTANCE_ID to the first. An
+	// administrator can remove the member by instance ID.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -219,7 +225,7 @@ func TestG025_fenced_instance(t *testing.T) {
 	group := c.groupID()
 	instance := "i1"
 	old, generation := staticLeader(c, group, instance)
-	c.join(9, wish{group: group, instance: &instance})
+	c.join(9, joinSpec{group: group, instance: &instance})
 	if code := c.heartbeat(group, old, &instance, generation); code != 82 {
 		t.Errorf("heartbeat: %d", code)
 	}
@@ -231,7 +237,7 @@ func TestG025_fenced_instance(t *testing.T) {
 	if code := c.commitOffset(8, committer{group, old, &instance, generation}, tp, 1); code != 82 {
 		t.Errorf("commit: %d", code)
 	}
-	if code := c.join(9, wish{group: group, member: old, instance: &instance}).ErrorCode; code != 82 {
+	if code := c.join(9, joinSpec{group: group, member: old, instance: &instance}).ErrorCode; code != 82 {
 		t.Errorf("join: %d", code)
 	}
 	if left := c.leave(5, group, leaver{old, &instance}); left.ErrorCode != 0 || left.Members[0].ErrorCode != 82 {
@@ -244,7 +250,8 @@ func TestG025_fenced_instance(t *testing.T) {
 }
 
 func TestB050_static_restart_in_each_state(t *testing.T) {
-	// A static member that restarts while the group prepares or completes a rebalance takes its place; its old joins and syncs are answered 82.
+	// A static member that restarts during a rebalance replaces its old member ID, whose waiting joins and syncs return
+	// FENCED_INSTANCE_ID.
 	t.Parallel()
 	n := shared(t)
 	watch := n.dial(t)
@@ -253,14 +260,14 @@ func TestB050_static_restart_in_each_state(t *testing.T) {
 	t.Run("PreparingRebalance", func(t *testing.T) {
 		a, first, second := n.dial(t), n.dial(t), n.dial(t)
 		group := a.groupID()
-		_, ids, _ := n.stable(t, group, 1, wish{})
-		parked := first.beginJoin(5, wish{group: group, instance: &instance})
+		_, ids, _ := n.stable(t, group, 1, joinSpec{})
+		parked := first.beginJoin(5, joinSpec{group: group, instance: &instance})
 		watch.awaitMembers(group, 2)
-		replacement := second.beginJoin(5, wish{group: group, instance: &instance})
+		replacement := second.beginJoin(5, joinSpec{group: group, instance: &instance})
 		if code := parked().ErrorCode; code != 82 {
 			t.Errorf("the parked join: %d", code)
 		}
-		joined := a.join(5, wish{group: group, member: ids[0]})
+		joined := a.join(5, joinSpec{group: group, member: ids[0]})
 		if taken := replacement(); taken.ErrorCode != 0 || taken.Generation != joined.Generation {
 			t.Errorf("the replacement: %+v", taken)
 		}
@@ -268,22 +275,22 @@ func TestB050_static_restart_in_each_state(t *testing.T) {
 	t.Run("CompletingRebalance", func(t *testing.T) {
 		a, first, second := n.dial(t), n.dial(t), n.dial(t)
 		group := a.groupID()
-		_, ids, _ := n.stable(t, group, 1, wish{})
-		parked := first.beginJoin(5, wish{group: group, instance: &instance})
+		_, ids, _ := n.stable(t, group, 1, joinSpec{})
+		parked := first.beginJoin(5, joinSpec{group: group, instance: &instance})
 		watch.awaitMembers(group, 2)
-		joined := a.join(5, wish{group: group, member: ids[0]})
+		joined := a.join(5, joinSpec{group: group, member: ids[0]})
 		old := parked()
 		waiting := first.beginSync(4, group, old.MemberID, old.Generation)
 		watch.awaitState(group, "CompletingRebalance")
-		time.Sleep(20 * time.Millisecond) // the sync leaves no trace before it is answered
-		replacement := second.beginJoin(5, wish{group: group, instance: &instance})
+		time.Sleep(20 * time.Millisecond) // a waiting sync is not observable
+		replacement := second.beginJoin(5, joinSpec{group: group, instance: &instance})
 		if code := waiting().ErrorCode; code != 82 {
 			t.Errorf("the parked sync: %d", code)
 		}
 		if code := a.sync(4, group, ids[0], joined.Generation).ErrorCode; code != 27 {
 			t.Errorf("the leader's sync: %d", code)
 		}
-		again := a.join(5, wish{group: group, member: ids[0]})
+		again := a.join(5, joinSpec{group: group, member: ids[0]})
 		if taken := replacement(); taken.ErrorCode != 0 || taken.Generation != joined.Generation+1 || again.Generation != taken.Generation {
 			t.Errorf("the replacement: %+v, the leader: %+v", taken, again)
 		}
@@ -291,12 +298,12 @@ func TestB050_static_restart_in_each_state(t *testing.T) {
 }
 
 func TestG030_sync_names_the_protocol(t *testing.T) {
-	// SyncGroup v5 without type or name is answered 23, and so is one with a wrong name.
+	// SyncGroup v5 returns INCONSISTENT_GROUP_PROTOCOL for a missing protocol type or a missing or wrong protocol name.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
-	_, ids, generation := n.stable(t, group, 1, wish{})
+	_, ids, generation := n.stable(t, group, 1, joinSpec{})
 	for name, change := range map[string]func(*kmsg.SyncGroupRequest){
 		"no type":       func(r *kmsg.SyncGroupRequest) { r.ProtocolType = nil },
 		"no name":       func(r *kmsg.SyncGroupRequest) { r.Protocol = nil },
@@ -313,13 +320,13 @@ func TestG030_sync_names_the_protocol(t *testing.T) {
 }
 
 func TestG034_heartbeat_while_preparing(t *testing.T) {
-	// While a rebalance is prepared, a heartbeat of the right generation is answered 27, of a wrong one 22.
+	// In PreparingRebalance, a heartbeat returns REBALANCE_IN_PROGRESS, or ILLEGAL_GENERATION for the wrong generation.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
-	members, ids, generation := n.stable(t, group, 1, wish{})
-	n.dial(t).beginJoin(3, wish{group: group})
+	members, ids, generation := n.stable(t, group, 1, joinSpec{})
+	n.dial(t).beginJoin(3, joinSpec{group: group})
 	c.awaitState(group, "PreparingRebalance")
 	if code := members[0].heartbeat(group, ids[0], nil, generation); code != 27 {
 		t.Errorf("right generation: %d", code)
@@ -330,12 +337,12 @@ func TestG034_heartbeat_while_preparing(t *testing.T) {
 }
 
 func TestG035_leave_of_an_unknown_member(t *testing.T) {
-	// LeaveGroup of an unknown member: v2 25 at the top, v3 25 for the member alone.
+	// LeaveGroup returns UNKNOWN_MEMBER_ID at the top level in v2 and per member in v3.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
-	n.stable(t, group, 3, wish{})
+	n.stable(t, group, 3, joinSpec{})
 	for version := int16(0); version <= 2; version++ {
 		if left := c.leave(version, group, leaver{member: "stranger"}); left.ErrorCode != 25 {
 			t.Errorf("v%d: %+v", version, left)
@@ -353,12 +360,12 @@ func TestG035_leave_of_an_unknown_member(t *testing.T) {
 }
 
 func TestG036_leave_in_a_batch(t *testing.T) {
-	// LeaveGroup v3 of two members and a stranger: 0, 0, 25 in the request's order, and one rebalance.
+	// LeaveGroup v3 for two members and an unknown one returns results in request order and causes one rebalance.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	group := c.groupID()
-	members, ids, generation := n.stable(t, group, 3, wish{})
+	members, ids, generation := n.stable(t, group, 3, joinSpec{})
 	left := c.leave(3, group, leaver{member: ids[1]}, leaver{member: "stranger"}, leaver{member: ids[2]})
 	var codes []int16
 	for i, m := range left.Members {
@@ -373,27 +380,28 @@ func TestG036_leave_in_a_batch(t *testing.T) {
 	if code := members[0].heartbeat(group, ids[0], nil, generation); code != 27 {
 		t.Errorf("heartbeat of who stayed: %d", code)
 	}
-	if joined := members[0].join(5, wish{group: group, member: ids[0]}); joined.ErrorCode != 0 || joined.Generation != generation+1 {
+	if joined := members[0].join(5, joinSpec{group: group, member: ids[0]}); joined.ErrorCode != 0 || joined.Generation != generation+1 {
 		t.Errorf("%+v", joined)
 	}
 }
 
 func TestB019_leaving_ends_a_rebalance(t *testing.T) {
-	// A member that leaves during a rebalance lets it finish at once; one that falls silent within its session; when all fall silent the group is Empty in the end.
+	// A rebalance completes as soon as the missing member leaves or its session expires. If all sessions expire, the
+	// group becomes Empty.
 	t.Parallel()
 	n := start(t, "group.min.session.timeout.ms=300")
 	watch := n.dial(t)
 	t.Run("leaves", func(t *testing.T) {
 		group := watch.groupID() + "-leaves"
-		members, ids, _ := n.stable(t, group, 3, wish{rebalance: 60000})
-		fourth := n.dial(t).beginJoin(3, wish{group: group, rebalance: 60000})
+		members, ids, _ := n.stable(t, group, 3, joinSpec{rebalance: 60000})
+		fourth := n.dial(t).beginJoin(3, joinSpec{group: group, rebalance: 60000})
 		watch.awaitState(group, "PreparingRebalance")
-		one := members[0].beginJoin(5, wish{group: group, member: ids[0], rebalance: 60000})
-		two := members[1].beginJoin(5, wish{group: group, member: ids[1], rebalance: 60000})
+		one := members[0].beginJoin(5, joinSpec{group: group, member: ids[0], rebalance: 60000})
+		two := members[1].beginJoin(5, joinSpec{group: group, member: ids[1], rebalance: 60000})
 		begun := time.Now()
 		members[2].leave(3, group, leaver{member: ids[2]})
-		for _, answer := range []func() *kmsg.JoinGroupResponse{one, two, fourth} {
-			if joined := answer(); joined.ErrorCode != 0 {
+		for _, response := range []func() *kmsg.JoinGroupResponse{one, two, fourth} {
+			if joined := response(); joined.ErrorCode != 0 {
 				t.Errorf("%+v", joined)
 			}
 		}
@@ -403,14 +411,14 @@ func TestB019_leaving_ends_a_rebalance(t *testing.T) {
 	})
 	t.Run("silent", func(t *testing.T) {
 		group := watch.groupID() + "-silent"
-		members, ids, _ := n.stable(t, group, 3, wish{rebalance: 60000, session: 500})
-		fourth := n.dial(t).beginJoin(3, wish{group: group, rebalance: 60000, session: 500})
-		one := members[0].beginJoin(5, wish{group: group, member: ids[0], rebalance: 60000, session: 500})
-		two := members[1].beginJoin(5, wish{group: group, member: ids[1], rebalance: 60000, session: 500})
+		members, ids, _ := n.stable(t, group, 3, joinSpec{rebalance: 60000, session: 500})
+		fourth := n.dial(t).beginJoin(3, joinSpec{group: group, rebalance: 60000, session: 500})
+		one := members[0].beginJoin(5, joinSpec{group: group, member: ids[0], rebalance: 60000, session: 500})
+		two := members[1].beginJoin(5, joinSpec{group: group, member: ids[1], rebalance: 60000, session: 500})
 		members[2].conn.Close()
 		begun := time.Now()
-		for _, answer := range []func() *kmsg.JoinGroupResponse{one, two, fourth} {
-			if joined := answer(); joined.ErrorCode != 0 {
+		for _, response := range []func() *kmsg.JoinGroupResponse{one, two, fourth} {
+			if joined := response(); joined.ErrorCode != 0 {
 				t.Errorf("%+v", joined)
 			}
 		}
@@ -420,7 +428,7 @@ func TestB019_leaving_ends_a_rebalance(t *testing.T) {
 	})
 	t.Run("all silent", func(t *testing.T) {
 		group := watch.groupID() + "-all"
-		members, _, _ := n.stable(t, group, 3, wish{rebalance: 600, session: 500})
+		members, _, _ := n.stable(t, group, 3, joinSpec{rebalance: 600, session: 500})
 		for _, m := range members {
 			m.conn.Close()
 		}
@@ -429,7 +437,8 @@ func TestB019_leaving_ends_a_rebalance(t *testing.T) {
 }
 
 func TestG037_describe_by_version(t *testing.T) {
-	// DescribeGroups of an unknown group: Dead with 0 up to v5, 69 with a message in v6; protocol and metadata only of a Stable group.
+	// DescribeGroups reports an unknown group as Dead, with GROUP_ID_NOT_FOUND and a message in v6. Only a Stable group
+	// reports its protocol and metadata.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -447,7 +456,7 @@ func TestG037_describe_by_version(t *testing.T) {
 			t.Errorf("v%d: no message", version)
 		}
 	}
-	_, ids, _ := n.stable(t, group, 1, wish{})
+	_, ids, _ := n.stable(t, group, 1, joinSpec{})
 	for version := int16(0); version <= 6; version++ {
 		found := c.describeGroup(version, group)
 		if found.ErrorCode != 0 || found.State != "Stable" || found.ProtocolType != "consumer" || found.Protocol != "range" || len(found.Members) != 1 {
@@ -466,11 +475,11 @@ func TestG037_describe_by_version(t *testing.T) {
 }
 
 func TestG038_describe_while_completing(t *testing.T) {
-	// A group that completes a rebalance shows its members without protocol and metadata.
+	// A group in CompletingRebalance is described with its members but without protocol or metadata.
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()
-	c.join(3, wish{group: group})
+	c.join(3, joinSpec{group: group})
 	found := c.describeGroup(5, group)
 	if found.State != "CompletingRebalance" || found.Protocol != "" || found.ProtocolType != "consumer" || len(found.Members) != 1 || len(found.Members[0].ProtocolMetadata) != 0 {
 		t.Errorf("%+v", found)
@@ -478,23 +487,24 @@ func TestG038_describe_while_completing(t *testing.T) {
 }
 
 func TestB054_empty_and_parked_groups(t *testing.T) {
-	// An Empty group with commits keeps its protocol type; one with a parked member is described; the filters of ListGroups ignore case.
+	// An Empty group with offsets keeps its protocol type, a group with a waiting join can be described, and ListGroups
+	// filters ignore case.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	group := c.groupID()
-	members, ids, generation := n.stable(t, group, 1, wish{})
+	members, ids, generation := n.stable(t, group, 1, joinSpec{})
 	if code := members[0].commitOffset(8, committer{group, ids[0], nil, generation}, tp, 5); code != 0 {
 		t.Fatalf("commit: %d", code)
 	}
-	n.dial(t).beginJoin(3, wish{group: group})
+	n.dial(t).beginJoin(3, joinSpec{group: group})
 	c.awaitState(group, "PreparingRebalance")
 	if found := c.describeGroup(5, group); len(found.Members) != 2 || found.Protocol != "" {
 		t.Errorf("with a parked member: %+v", found)
 	}
 	emptied := c.freshName()
-	members, ids, _ = n.stable(t, emptied, 1, wish{})
+	members, ids, _ = n.stable(t, emptied, 1, joinSpec{})
 	members[0].leave(3, emptied, leaver{member: ids[0]})
 	if found := c.describeGroup(5, emptied); found.State != "Empty" || found.ProtocolType != "consumer" || found.ErrorCode != 0 {
 		t.Errorf("emptied: %+v", found)
@@ -502,13 +512,14 @@ func TestB054_empty_and_parked_groups(t *testing.T) {
 }
 
 func TestG039_list_groups(t *testing.T) {
-	// ListGroups v3 lists all; v4 filters by state, trimmed and in any case; v5 by type; an unknown word matches nothing and is no error.
+	// ListGroups filters by state from v4 on, ignoring case and surrounding space, and by type from v5 on. An unknown
+	// value matches nothing.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	stable, simple := c.groupID(), c.freshName()
-	n.stable(t, stable, 1, wish{})
+	n.stable(t, stable, 1, joinSpec{})
 	if code := c.commitOffset(8, alone(simple), tp, 1); code != 0 {
 		t.Fatalf("commit: %d", code)
 	}
@@ -553,13 +564,14 @@ func TestG039_list_groups(t *testing.T) {
 }
 
 func TestG040_delete_groups(t *testing.T) {
-	// DeleteGroups of a Stable, an Empty and an unknown group: 68, 0, 69; the offsets go with the group.
+	// DeleteGroups removes an Empty group with its offsets, and returns NON_EMPTY_GROUP for a Stable group and
+	// GROUP_ID_NOT_FOUND for an unknown one.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	group := c.groupID()
-	n.stable(t, group, 1, wish{})
+	n.stable(t, group, 1, joinSpec{})
 	for version := int16(0); version <= 3; version++ {
 		empty := c.freshName()
 		c.commitOffset(8, alone(empty), tp, 7)
@@ -580,8 +592,9 @@ func TestG040_delete_groups(t *testing.T) {
 	}
 }
 
-func TestB052_named_coordinators_answer(t *testing.T) {
-	// On a fresh node, a group's coordinator is named after a few 15s at most, and the named broker never says it is not the one.
+func TestB052_found_coordinator_serves_requests(t *testing.T) {
+	// On a new node, FindCoordinator succeeds after a few retries, and the returned broker never responds with
+	// NOT_COORDINATOR.
 	t.Parallel()
 	c := start(t, "offsets.topic.num.partitions=50").dial(t)
 	tries := 0
@@ -601,7 +614,7 @@ func TestB052_named_coordinators_answer(t *testing.T) {
 			if found.ErrorCode != 0 || found.NodeID != 1 || found.Host != "127.0.0.1" {
 				t.Fatalf("%+v", found)
 			}
-			joined := c.join(3, wish{group: group})
+			joined := c.join(3, joinSpec{group: group})
 			if joined.ErrorCode == 14 {
 				time.Sleep(time.Millisecond)
 				continue
@@ -615,7 +628,7 @@ func TestB052_named_coordinators_answer(t *testing.T) {
 }
 
 func TestFindCoordinator_every_version(t *testing.T) {
-	// FindCoordinator answers one key up to v3 and several from v4 on, in their order.
+	// FindCoordinator takes one key up to v3 and several from v4 on, with results in request order.
 	t.Parallel()
 	c := shared(t).dial(t)
 	group := c.groupID()

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// wantAppend produces a batch that must get this error and base offset.
+// wantAppend produces a batch and verifies the error code and base offset.
 func (c *client) wantAppend(tp topic, b []byte, code int16, base int64) {
 	c.t.Helper()
 	if p := c.produce(9, tp, 0, bytes.Clone(b)); p.ErrorCode != code || p.BaseOffset != base {
@@ -17,14 +17,14 @@ func (c *client) wantAppend(tp topic, b []byte, code int16, base int64) {
 	}
 }
 
-// end is where partition 0 ends.
+// end returns the latest offset of partition 0.
 func (c *client) end(tp topic) int64 {
 	c.t.Helper()
 	return c.offset(4, tp, 0, -1, -1).Offset
 }
 
-// TestB003_resent_batches: each of the last five batches sent again succeeds with its first offset and
-// appends nothing; an older one is never appended again.
+// TestB003_resent_batches: a retry of any of the last five batches returns its original offset; no retry is appended
+// twice.
 func TestB003_resent_batches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -53,8 +53,8 @@ func TestB003_resent_batches(t *testing.T) {
 	}
 }
 
-// TestS033_sequences: the vectors of one producer: in order, repeated, with a gap, an overlap that is not
-// exact, an older epoch, a newer one not from 0, a newer one from 0, and the old one again.
+// TestS033_sequences: sequence validation handles in-order, duplicate, skipped and overlapping batches, stale epochs,
+// and new epochs, which must start at 0.
 func TestS033_sequences(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -74,9 +74,9 @@ func TestS033_sequences(t *testing.T) {
 	}
 }
 
-// TestB062_refused_batch_leaves_no_trace: a first batch that was refused, for its CRC, by acks or as sent to a
-// wrong partition, does not move the producer's sequence: 0 and then 1 succeed.
-func TestB062_refused_batch_leaves_no_trace(t *testing.T) {
+// TestB062_rejected_batch_keeps_the_sequence: a batch rejected for its CRC, acks or partition does not advance the
+// producer's sequence.
+func TestB062_rejected_batch_keeps_the_sequence(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -95,15 +95,15 @@ func TestB062_refused_batch_leaves_no_trace(t *testing.T) {
 	c.wantAppend(tp, idempotent(id, 0, 1, 1), 0, 1)
 }
 
-// TestB064_state_expires_alone: removing a producer's records leaves its state; once it was idle for
-// producer.id.expiration.ms any sequence is taken.
+// TestB064_state_expires_alone: producer state survives the deletion of its records. After producer.id.expiration.ms of
+// inactivity, any sequence is accepted.
 func TestB064_state_expires_alone(t *testing.T) {
 	t.Parallel()
 	n := start(t, "producer.id.expiration.ms=1500", "producer.id.expiration.check.interval.ms=100")
 	c := n.dial(t)
 	tp := c.topic(1)
 	id := c.producerID()
-	// Stamped now: state expires by the age of records.
+	// Use current timestamps, because expiration is based on them.
 	at := func(sequence int32, n int) []byte {
 		b := idempotent(id, 0, sequence, n)
 		now := time.Now().UnixMilli()
@@ -113,7 +113,7 @@ func TestB064_state_expires_alone(t *testing.T) {
 	c.mustDeleteRecords(tp, 5)
 	c.wantAppend(tp, at(7, 1), 45, -1)
 	c.wantAppend(tp, at(5, 1), 0, 5)
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		p := c.produce(9, tp, 0, at(100, 1))
 		if p.ErrorCode == 0 {
 			break
@@ -124,8 +124,8 @@ func TestB064_state_expires_alone(t *testing.T) {
 	}
 }
 
-// TestB066_duplicates_after_kill: after a kill -9 right behind an acknowledgement, a batch sent again is
-// recognised, the next goes on, and no record is there twice.
+// TestB066_duplicates_after_kill: after kill -9, a retried batch is recognized as a duplicate and the next sequence is
+// accepted.
 func TestB066_duplicates_after_kill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -139,7 +139,7 @@ func TestB066_duplicates_after_kill(t *testing.T) {
 			next++
 		}
 		if round == 1 {
-			c.send(9, produceRequest(9, -1, tp, 0, idempotent(id, 0, next, 1))) // killed before the answer is read
+			c.send(9, produceRequest(9, -1, tp, 0, idempotent(id, 0, next, 1))) // killed before the response is read
 		}
 		n.Kill()
 		n.run(t)
@@ -164,8 +164,7 @@ func TestB066_duplicates_after_kill(t *testing.T) {
 	}
 }
 
-// TestInitProducerId: ids differ, a producer id without an epoch is invalid, and versions without these
-// fields answer too.
+// TestInitProducerId: every version returns a unique producer ID, and a producer ID without an epoch is invalid.
 func TestInitProducerId(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// notYet are the APIs that Apache Kafka advertises and Stele does not, by the capability that brings each.
+// notYet maps the APIs that Apache Kafka advertises and Stele does not to the capability that they belong to.
 var notYet = map[int16]string{
 	17: "security", 36: "security",
 	76: "share groups", 77: "share groups", 78: "share groups", 79: "share groups", 83: "share groups", 84: "share groups", 85: "share groups", 86: "share groups", 87: "share groups",
@@ -18,12 +18,12 @@ var notYet = map[int16]string{
 	52: "never: Kafka's own consensus", 53: "never: Kafka's own consensus", 54: "never: Kafka's own consensus", 82: "never: Kafka's own consensus",
 }
 
-// featuresNotYet likewise.
+// featuresNotYet is the equivalent of notYet for feature flags.
 var featuresNotYet = map[string]string{
 	"share.version": "share groups", "streams.version": "streams groups",
 }
 
-// recordedVersions is what Apache Kafka answered to ApiVersions.
+// recordedVersions loads a recorded Apache Kafka ApiVersions response.
 func recordedVersions(t *testing.T, name string, version int16) *kmsg.ApiVersionsResponse {
 	t.Helper()
 	text, err := os.ReadFile("../reference/testdata/kafka-4.4.0/api/ApiVersions-" + name + ".hex")
@@ -43,7 +43,8 @@ func recordedVersions(t *testing.T, name string, version int16) *kmsg.ApiVersion
 }
 
 func TestSameVersionsAsKafka(t *testing.T) {
-	// On either listener, every version of ApiVersions advertises Apache Kafka's keys with Kafka's whole ranges, and its features; what is missing is listed with the capability that brings it, and nothing more is there.
+	// On both listeners, ApiVersions advertises exactly Apache Kafka's keys, version ranges and features, except those
+	// in notYet and featuresNotYet.
 	t.Parallel()
 	n := start(t)
 	for listener, dial := range map[string]func() *client{
@@ -116,7 +117,8 @@ func sameFeatures(t *testing.T, kafka, ours *kmsg.ApiVersionsResponse) {
 }
 
 func TestRebootstrapRequired(t *testing.T) {
-	// ApiVersions 5 to another cluster or node than the client looks for is REBOOTSTRAP_REQUIRED at a broker and nothing at a controller; half a name is 42 at both; none, and the right one, pass: as recorded from Apache Kafka.
+	// As in Apache Kafka, ApiVersions v5 with the wrong cluster or node ID returns REBOOTSTRAP_REQUIRED from a broker
+	// and succeeds on a controller. Both return INVALID_REQUEST if only one of the IDs is set.
 	t.Parallel()
 	n := start(t)
 	cluster := do[*kmsg.DescribeClusterResponse](n.dial(t), 0, kmsg.NewPtrDescribeClusterRequest()).ClusterID
@@ -141,7 +143,7 @@ func TestRebootstrapRequired(t *testing.T) {
 			if got.ErrorCode != want.ErrorCode || (len(got.ApiKeys) == 0) != (len(want.ApiKeys) == 0) {
 				t.Errorf("%s, %s: error %d with %d APIs, at Kafka %d with %d", listener, name, got.ErrorCode, len(got.ApiKeys), want.ErrorCode, len(want.ApiKeys))
 			}
-			// The connection goes on in any case.
+			// The connection stays open in every case.
 			if got := do[*kmsg.ApiVersionsResponse](c, 4, apiVersions()); got.ErrorCode != 0 {
 				t.Errorf("%s, %s, then v4: %d", listener, name, got.ErrorCode)
 			}

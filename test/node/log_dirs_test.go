@@ -23,7 +23,7 @@ func logDirsOf(tp topic, partitions ...int32) kmsg.DescribeLogDirsRequestTopic {
 	return one
 }
 
-// replicasOf are the replicas of a topic in all directories of an answer, by partition.
+// replicasOf returns a topic's replicas from all directories of a response, by partition.
 func replicasOf(resp *kmsg.DescribeLogDirsResponse, tp topic) map[int32]kmsg.DescribeLogDirsResponseDirTopicPartition {
 	found := map[int32]kmsg.DescribeLogDirsResponseDirTopicPartition{}
 	for _, dir := range resp.Dirs {
@@ -39,7 +39,8 @@ func replicasOf(resp *kmsg.DescribeLogDirsResponse, tp topic) map[int32]kmsg.Des
 }
 
 func TestDescribeLogDirs(t *testing.T) {
-	// DescribeLogDirs lists every directory with its volume (v4 and up) and its replicas: all of them for null topics, none for empty ones, those that are here of a list; sizes are those of the segments; a cordoned directory is marked at v5.
+	// DescribeLogDirs lists every directory with the requested replicas (all for null) and their segment sizes, volume
+	// space from v4 on, and the cordoned flag from v5 on.
 	t.Parallel()
 	dirs := []string{filepath.Join(t.TempDir(), "one"), filepath.Join(t.TempDir(), "two")}
 	n := start(t, "log.dirs="+dirs[0]+","+dirs[1])
@@ -87,19 +88,19 @@ func TestDescribeLogDirs(t *testing.T) {
 			t.Errorf("new replicas in a cordoned directory: %+v", dir)
 		}
 	}
-	// With all of them cordoned the controller places nothing here.
+	// The controller assigns no replicas to a broker whose directories are all cordoned.
 	if code := c.alter(ofBroker, "1", set("cordoned.log.dirs", "*")); code != 0 {
 		t.Fatalf("cordon all: %d", code)
 	}
-	c.eventually("no topic can be made", func() bool { return c.create(7, true, wanted{name: "none", partitions: 1})["none"] == 38 })
+	c.eventually("no topic can be made", func() bool { return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 38 })
 	if code := c.alter(ofBroker, "1", unset("cordoned.log.dirs")); code != 0 {
 		t.Fatalf("uncordon: %d", code)
 	}
-	c.eventually("topics can be made again", func() bool { return c.create(7, true, wanted{name: "none", partitions: 1})["none"] == 0 })
+	c.eventually("topics can be made again", func() bool { return c.create(7, true, topicSpec{name: "none", partitions: 1})["none"] == 0 })
 }
 
 func TestLogDirsRelative(t *testing.T) {
-	// A log directory that is given relative to where the node starts is shown with its whole path, and cordoned by it.
+	// A relative log directory is reported and cordoned by its absolute path.
 	t.Parallel()
 	n := start(t)
 	n.stop(t)
@@ -117,7 +118,7 @@ func TestLogDirsRelative(t *testing.T) {
 }
 
 func TestDescribeLogDirsOffline(t *testing.T) {
-	// A directory that has failed is listed with KAFKA_STORAGE_ERROR, without volume or replicas, and the others as always.
+	// A failed directory is listed with KAFKA_STORAGE_ERROR and no space or replicas; the others are unaffected.
 	t.Parallel()
 	base := t.TempDir()
 	good, bad := filepath.Join(base, "good"), filepath.Join(base, "bad")
@@ -127,7 +128,7 @@ func TestDescribeLogDirsOffline(t *testing.T) {
 	if err := errors.Join(os.Rename(bad, bad+".gone"), os.WriteFile(bad, []byte("a file"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // the second of them needs a new segment
+	for range 2 { // the second batch rolls a segment
 		for partition := range int32(2) {
 			c.produce(9, tp, partition, sized(700000, 1))
 		}
@@ -140,10 +141,10 @@ func TestDescribeLogDirsOffline(t *testing.T) {
 	})
 }
 
-// TestB086_a_reserve_refuses_writes_and_nothing_else: with no more than the reserve free a Produce gets
-// KAFKA_STORAGE_ERROR with words that say what to do (an old one an error that its client retries), commits, reads and
-// topics go on, and writes come back by themselves.
-func TestB086_a_reserve_refuses_writes_and_nothing_else(t *testing.T) {
+// TestB086_disk_reserve_rejects_only_produce: when free disk space falls to the reserve, Produce returns
+// KAFKA_STORAGE_ERROR with advice, or a retriable error in old versions. Commits, reads and topic operations continue,
+// and writes resume automatically.
+func TestB086_disk_reserve_rejects_only_produce(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// lz4Of is one lz4 frame, written with options.
+// lz4Of compresses b into one LZ4 frame.
 func lz4Of(t testing.TB, b []byte, options ...lz4.Option) []byte {
 	t.Helper()
 	var out bytes.Buffer
@@ -32,8 +32,8 @@ func lz4Of(t testing.TB, b []byte, options ...lz4.Option) []byte {
 	return out.Bytes()
 }
 
-// TestS016_lz4_frames: frames with a content size, with block checksums and with a content checksum are taken;
-// a wrong header checksum, linked blocks and a wrong block checksum are invalid.
+// TestS016_lz4_frames: LZ4 frames with a content size, block checksums or a content checksum are accepted; linked
+// blocks and wrong header or block checksums are rejected.
 func TestS016_lz4_frames(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -57,15 +57,15 @@ func TestS016_lz4_frames(t *testing.T) {
 	linked[4] = 0x40
 	checked := lz4Of(t, body, lz4.BlockChecksumOption(true), lz4.ChecksumOption(false))
 	checked[len(checked)-5] ^= 1
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"wrong header checksum", withBody(exampleA(), 3, header), 87},
 		{"linked blocks", withBody(exampleA(), 3, linked), 87},
 		{"wrong block checksum", withBody(exampleA(), 3, checked), 87},
 	})
 }
 
-// TestS034_seven_batches: of seven batches of one record the third, sent again, is a duplicate with its first
-// offset and its largest timestamp as append time; the second is out of order.
+// TestS034_seven_batches: after seven batches, a retry of the third is a duplicate that returns its original offset and
+// max timestamp; a retry of the second is out of order.
 func TestS034_seven_batches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -79,7 +79,7 @@ func TestS034_seven_batches(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, 1, 1), 45, -1)
 }
 
-// TestS035_sequences_wrap: a batch of four from 2147483646 is taken, the next sequence is 2, and 1 is out of order.
+// TestS035_sequences_wrap: sequence numbers wrap, so after four records from 2147483646 the next sequence is 2.
 func TestS035_sequences_wrap(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -91,8 +91,8 @@ func TestS035_sequences_wrap(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, 2, 1), 0, 4)
 }
 
-// TestS036_restart_between_sequences: after a clean restart and after a kill -9 the last sequence is a duplicate and
-// the next one is taken.
+// TestS036_restart_between_sequences: after a clean restart or kill -9, the last sequence is a duplicate and the next
+// is accepted.
 func TestS036_restart_between_sequences(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -110,8 +110,8 @@ func TestS036_restart_between_sequences(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, next, 2), 0, int64(next))
 }
 
-// TestS048_time_vectors: over batches stamped (100, 90), (80, 120) and (110) lookups find the first record not
-// earlier; one below the log start is skipped for the next.
+// TestS048_time_vectors: with unordered timestamps, a lookup returns the first record at or after the target time that
+// is not below the log start.
 func TestS048_time_vectors(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -130,8 +130,8 @@ func TestS048_time_vectors(t *testing.T) {
 	c.wantOffset(tp, 85, found{1, 90, 0})
 }
 
-// TestE074_derived_files_deleted: with every index and snapshot deleted while the node was down, lookups by time and
-// of the largest timestamp and a producer's retry behave as before.
+// TestE074_derived_files_deleted: timestamp lookups and duplicate detection are unchanged after all indexes and
+// snapshots are deleted.
 func TestE074_derived_files_deleted(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -175,9 +175,9 @@ func TestE074_derived_files_deleted(t *testing.T) {
 	check("after")
 }
 
-// TestE075_noise_behind_the_log: 300 random bytes behind the active segment, written while the node was down, after a
-// clean stop or a kill -9, are dropped with one warning that counts them; the log ends where it ended.
-func TestE075_noise_behind_the_log(t *testing.T) {
+// TestE075_trailing_garbage_in_the_log: 300 random bytes appended to the active segment are truncated at startup with one
+// warning, after both clean and unclean shutdowns.
+func TestE075_trailing_garbage_in_the_log(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.stop(t) }, "killed": (*node).Kill} {
 		n := start(t)
@@ -218,8 +218,8 @@ func TestE075_noise_behind_the_log(t *testing.T) {
 	}
 }
 
-// TestE077_timestamps_fall_after_a_roll: a record older than the one before it, the first right after a roll, is stored,
-// and the largest timestamp is still that of the first.
+// TestE077_timestamps_fall_after_a_roll: a record with an older timestamp is accepted right after a segment roll and
+// does not change the max timestamp.
 func TestE077_timestamps_fall_after_a_roll(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -231,7 +231,7 @@ func TestE077_timestamps_fall_after_a_roll(t *testing.T) {
 	c.wantOffset(tp, 1749554797100, found{1, 1749554797191, 0})
 }
 
-// Offsets of many batches over several segments and restarts are without a gap.
+// Offsets stay contiguous across segments and restarts.
 func TestOffsets_are_contiguous(t *testing.T) {
 	t.Parallel()
 	n := start(t)

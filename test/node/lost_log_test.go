@@ -10,9 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A batch is damaged below the recovery point, where nothing is scanned and nothing may be cut: whoever reads it gets
-// KAFKA_STORAGE_ERROR, never other bytes or a shorter log; that log is lost, loudly and alone, the controller is told and names no leader
-// for it any more; the other partitions serve on. After a stop that was clean and after one that was not.
+// Recovery neither scans nor truncates below the recovery point, so a corrupt batch there is found on read. The read
+// returns KAFKA_STORAGE_ERROR, the failure is logged, and only that partition loses its leader. This holds after both
+// clean and unclean shutdowns.
 func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 	t.Parallel()
 	for _, unclean := range []bool{false, true} {
@@ -47,7 +47,7 @@ func TestABadBatchBelowTheRecoveryPointLosesThatLogAlone(t *testing.T) {
 		if p := c.fetch(11, at(tp, 1)); p.ErrorCode != 56 || len(p.RecordBatches) != 0 {
 			t.Errorf("unclean %v: reading the damage: error %d, %d bytes", unclean, p.ErrorCode, len(p.RecordBatches))
 		}
-		for deadline := time.Now().Add(patience); ; {
+		for deadline := time.Now().Add(testTimeout); ; {
 			p := c.metadata(tp).Partitions[0]
 			if p.Leader == -1 && p.ErrorCode == 5 {
 				break

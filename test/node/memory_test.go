@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// A valid body of 20 MB that would decode to some 500 MB, four at a time, is refused or held back: the node never
-// grows by more than 128 MB, and other clients go on meanwhile.
+// Four concurrent 20 MB requests that would each decode to about 500 MB are rejected or delayed. Memory grows by at
+// most 128 MB, and other clients are served.
 func TestMemory_bodies_that_decode_to_much(t *testing.T) {
 	t.Parallel()
 	n := start(t)
-	calm := n.dial(t)
-	tp := calm.topic(1)
-	calm.mustProduce(tp, 0, exampleA())
+	noTimeRoll := n.dial(t)
+	tp := noTimeRoll.topic(1)
+	noTimeRoll.mustProduce(tp, 0, exampleA())
 	before := n.status(t, "VmHWM")
 
 	const count = 10_000_000
@@ -27,9 +27,9 @@ func TestMemory_bodies_that_decode_to_much(t *testing.T) {
 		heavy := n.dial(t)
 		go func() {
 			defer func() { done <- struct{}{} }()
-			_ = heavy.conn.SetDeadline(time.Now().Add(patience))
+			_ = heavy.conn.SetDeadline(time.Now().Add(testTimeout))
 			if _, err := heavy.conn.Write(request); err != nil {
-				return // closed: refused
+				return // rejected by closing the connection
 			}
 			_, _ = heavy.frame()
 		}()
@@ -40,13 +40,13 @@ func TestMemory_bodies_that_decode_to_much(t *testing.T) {
 		case <-done:
 			left--
 		default:
-			asked := time.Now()
-			calm.mustProduce(tp, 0, exampleA())
-			worst = max(worst, time.Since(asked))
-			_ = calm.conn.SetDeadline(time.Now().Add(patience))
+			requested := time.Now()
+			noTimeRoll.mustProduce(tp, 0, exampleA())
+			worst = max(worst, time.Since(requested))
+			_ = noTimeRoll.conn.SetDeadline(time.Now().Add(testTimeout))
 		}
 	}
-	if worst > patience/2 {
+	if worst > testTimeout/2 {
 		t.Errorf("another client waited %v", worst)
 	}
 	if grown := n.status(t, "VmHWM") - before; grown > 128<<20 {

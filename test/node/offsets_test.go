@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// TestE035_largest_timestamp_twice: where two records have the largest timestamp the first is found.
+// TestE035_largest_timestamp_twice: if two records share the max timestamp, ListOffsets returns the first.
 func TestE035_largest_timestamp_twice(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -28,8 +28,8 @@ func TestE035_largest_timestamp_twice(t *testing.T) {
 	c.wantOffset(tp, -3, found{7, stamp + 1000, 0})
 }
 
-// TestE036_timestamps_of_later_versions: a special timestamp that the version does not have is refused; -2 works
-// at v1, without an epoch.
+// TestE036_timestamps_of_later_versions: ListOffsets rejects special timestamps introduced by later versions; -2 works
+// in v1, without an epoch.
 func TestE036_timestamps_of_later_versions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -53,7 +53,7 @@ func TestE036_timestamps_of_later_versions(t *testing.T) {
 	}
 }
 
-// TestE037_partition_twice: a partition named twice is refused in every copy, others are answered.
+// TestE037_partition_twice: ListOffsets rejects every entry of a duplicated partition and serves the others.
 func TestE037_partition_twice(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -71,8 +71,7 @@ func TestE037_partition_twice(t *testing.T) {
 	}
 }
 
-// TestB001_time_lookup_inside_batches: of two batches stamped 1..10 and 11..20 every time t is found at
-// offset t-1 exactly, 0 at the first, in plain and compressed batches alike.
+// TestB001_time_lookup_inside_batches: timestamp lookups return the exact record within plain and compressed batches.
 func TestB001_time_lookup_inside_batches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -100,8 +99,8 @@ func TestB001_time_lookup_inside_batches(t *testing.T) {
 	}
 }
 
-// TestB033_time_past_the_newest: a time later than all records, on an empty partition, and where all were
-// deleted, answers offset, timestamp and epoch -1 without an error.
+// TestB033_time_past_the_newest: a timestamp lookup past the last record, or in an empty or fully deleted log, returns
+// -1 for offset, timestamp and epoch without an error.
 func TestB033_time_past_the_newest(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -120,8 +119,8 @@ func TestB033_time_past_the_newest(t *testing.T) {
 	c.wantOffset(deleted, 500, found{-1, -1, -1})
 }
 
-// TestB035_start_inside_a_batch: after DeleteRecords(4) in a batch of ten the start is 4, a fetch there
-// returns the whole batch and one at 3 is out of range: at once, after a clean restart and after a kill -9.
+// TestB035_start_inside_a_batch: after DeleteRecords moves the log start into a batch, a fetch there returns the whole
+// batch and a fetch below is out of range, including after a restart or kill -9.
 func TestB035_start_inside_a_batch(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -154,8 +153,8 @@ func TestB035_start_inside_a_batch(t *testing.T) {
 	check("after another kill")
 }
 
-// TestB090_largest_timestamp: of stamps 10, 30, 20 and then 5 the largest is found at offset 1, also in
-// compressed batches and after a restart; nothing on an empty log, nor once it was deleted.
+// TestB090_largest_timestamp: the max timestamp lookup finds the exact record, including in compressed batches and
+// after a restart, and nothing in an empty log or after deletion.
 func TestB090_largest_timestamp(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -183,8 +182,7 @@ func TestB090_largest_timestamp(t *testing.T) {
 	c.wantOffset(topics[0], -3, found{-1, -1, -1})
 }
 
-// TestB155_ListOffsets_v0: version 0, which has another meaning, is not advertised, and used it closes the
-// connection.
+// TestB155_ListOffsets_v0: ListOffsets v0 is not advertised, and using it closes the connection.
 func TestB155_ListOffsets_v0(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -199,8 +197,8 @@ func TestB155_ListOffsets_v0(t *testing.T) {
 	c.closed()
 }
 
-// TestS055_delete_records_errors: an unknown topic or partition is 3, an offset above the end is 1, -1 is the high
-// watermark, an internal topic is refused, and the answer keeps the order of the request.
+// TestS055_delete_records_errors: DeleteRecords rejects unknown partitions, internal topics and offsets beyond the end,
+// treats -1 as the high watermark, and keeps the request order.
 func TestS055_delete_records_errors(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -229,8 +227,8 @@ func TestS055_delete_records_errors(t *testing.T) {
 	}
 }
 
-// TestS055_log_start_after_a_kill: a kill -9 right after the answer to DeleteRecords takes nothing back: what was deleted
-// cannot be read after the restart, in the middle of a segment and at the log's end.
+// TestS055_log_start_after_a_kill: an acknowledged DeleteRecords survives an immediate kill -9, both in mid-segment and
+// at the log end.
 func TestS055_log_start_after_a_kill(t *testing.T) {
 	t.Parallel()
 	n := start(t)

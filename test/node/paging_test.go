@@ -31,8 +31,7 @@ func pageRequest(limit int32, from *cursor, names ...string) *kmsg.DescribeTopic
 	return req
 }
 
-// page asks for a page and writes it in short: topic:partition,partition or topic!code, and >topic:partition for
-// the cursor.
+// page requests a page and formats it as topic:partition,partition or topic!code, with >topic:partition for the cursor.
 func (c *client) page(limit int32, from *cursor, names ...string) string {
 	c.t.Helper()
 	resp := do[*kmsg.DescribeTopicPartitionsResponse](c, 0, pageRequest(limit, from, names...))
@@ -62,11 +61,13 @@ func (c *client) page(limit int32, from *cursor, names ...string) string {
 }
 
 func TestDescribeTopicPartitions(t *testing.T) {
-	// DescribeTopicPartitions answers in the order of names, each once, up to the limit of partitions, with a cursor to go on from; topics that are not there cost nothing; a cursor beyond its topic's end goes on with the next; a cursor that is wrong is 42 for every topic.
+	// DescribeTopicPartitions returns distinct topics sorted by name, up to the partition limit, with a cursor. Unknown
+	// topics do not count against the limit. A cursor past a topic's end continues with the next topic, and an invalid
+	// one returns INVALID_REQUEST for every topic.
 	t.Parallel()
 	n := start(t, "max.request.partition.size.limit=6")
 	c := n.dial(t)
-	for _, w := range []wanted{{name: "aa", partitions: 3}, {name: "bb", partitions: 5}, {name: "cc", partitions: 1}, {name: "dd", partitions: 2}} {
+	for _, w := range []topicSpec{{name: "aa", partitions: 3}, {name: "bb", partitions: 5}, {name: "cc", partitions: 1}, {name: "dd", partitions: 2}} {
 		c.createTopic(w.name, int(w.partitions))
 	}
 	for i, row := range []struct {
@@ -100,7 +101,7 @@ func TestDescribeTopicPartitions(t *testing.T) {
 			t.Errorf("%d: limit %d from %v of %q: %q, want %q", i, row.limit, row.from, row.names, got, row.want)
 		}
 	}
-	// Page by page, each partition comes once.
+	// Paging returns each partition exactly once.
 	var all []string
 	for from := (*cursor)(nil); ; {
 		resp := do[*kmsg.DescribeTopicPartitionsResponse](c, 0, pageRequest(2, from))

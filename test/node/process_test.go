@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// patience is how long anything may take that ought to be quick, on a busy machine.
-const patience = 20 * time.Second
+// testTimeout bounds operations that should be quick, allowing for a busy machine.
+const testTimeout = 20 * time.Second
 
 // sharedDir holds the data of the nodes that several tests share.
 var sharedDir string
@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// node is one stele process, and those that follow it on the same data.
+// node is a restartable stele process.
 type node struct {
 	harness.Node
 	dir  string
@@ -63,7 +63,7 @@ var common struct {
 	err  error
 }
 
-// shared is the node that most tests use, each with topics of its own.
+// shared returns the node that most tests use, each with its own topics.
 func shared(t testing.TB) *node {
 	t.Helper()
 	if target := os.Getenv("STELE_NODE_TARGET"); target != "" {
@@ -81,7 +81,7 @@ func shared(t testing.TB) *node {
 	return common.n
 }
 
-// run starts the process again after it ended.
+// run restarts a stopped node.
 func (n *node) run(t testing.TB) {
 	t.Helper()
 	if err := n.launch(); err != nil {
@@ -98,7 +98,7 @@ func (n *node) launch() error {
 	n.WorkDir = n.in
 	err := n.Start(n.dir, append(defaults, n.set...)...)
 	if err == nil {
-		n.addr, err = n.WaitReady(patience)
+		n.addr, err = n.WaitReady(testTimeout)
 	}
 	return err
 }
@@ -106,7 +106,7 @@ func (n *node) launch() error {
 // stop ends the process cleanly.
 func (n *node) stop(t testing.TB) {
 	t.Helper()
-	if err := n.Stop(patience); err != nil {
+	if err := n.Stop(testTimeout); err != nil {
 		t.Fatalf("stopping stele: %v\n%s", err, n.Log())
 	}
 }
@@ -118,7 +118,7 @@ func (n *node) restart(t testing.TB) {
 	n.run(t)
 }
 
-// path is a file of a partition.
+// path returns the path of a file in a partition's directory.
 func (n *node) path(topic string, file string) string {
 	return filepath.Join(n.dir, topic+"-0", file)
 }

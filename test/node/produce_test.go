@@ -16,11 +16,11 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// allOf is every record of the batches, with absolute offsets and timestamps.
+// stored is a decoded record with its absolute offset and timestamp.
 type stored struct {
 	offset, stamp int64
 	key, value    string
-	null          string // "k" and "v" for what is null
+	null          string // contains "k" for a null key, "v" for a null value
 	headers       string
 }
 
@@ -48,8 +48,8 @@ func recordsOf(t testing.TB, raw []byte) []stored {
 	return all
 }
 
-// TestS001_stored_as_sent: a batch gets base offset 0, keeps its own time, and comes back byte for byte but
-// for the leader epoch; behind 100 records its base offset changes too, and the CRC never.
+// TestS001_stored_as_sent: a batch is stored byte for byte, including its CRC, except for the base offset and leader
+// epoch.
 func TestS001_stored_as_sent(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -73,8 +73,8 @@ func TestS001_stored_as_sent(t *testing.T) {
 	}
 }
 
-// TestS002_log_append_time: on a LogAppendTime topic the answer has the append time, the stored batch
-// has it as its largest timestamp, with the flag and a right CRC, and its records are as sent.
+// TestS002_log_append_time: on a LogAppendTime topic, the response and the batch's max timestamp hold the append time,
+// the flag and CRC are updated, and the records are unchanged.
 func TestS002_log_append_time(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -97,31 +97,31 @@ func TestS002_log_append_time(t *testing.T) {
 	}
 }
 
-// refusal is a batch that is not taken, and the error it gets.
-type refusal struct {
+// rejection is an invalid batch and its expected error code.
+type rejection struct {
 	name    string
 	records []byte
 	want    int16
 }
 
-func refuseAll(t *testing.T, refusals []refusal, settings ...string) {
+func rejectAll(t *testing.T, rejections []rejection, settings ...string) {
 	t.Helper()
 	c := shared(t).dial(t)
 	tp := c.topic(1, settings...)
 	c.mustProduce(tp, 0, plain(1, stamp))
-	for _, r := range refusals {
+	for _, r := range rejections {
 		t.Run(r.name, func(t *testing.T) {
 			c := *c
 			c.t = t
 			for _, version := range []int16{3, 7, 9, 13} {
-				c.refused(version, tp, bytes.Clone(r.records), r.want)
+				c.rejected(version, tp, bytes.Clone(r.records), r.want)
 			}
 		})
 	}
 }
 
-// TestS003_corrupt_or_foreign: a flipped bit, sizes that no batch has and an unknown magic are corrupt; the
-// older magic is invalid. Nothing is stored.
+// TestS003_corrupt_or_foreign: a flipped bit, an impossible size or an unknown magic returns CORRUPT_MESSAGE, and an
+// older magic returns INVALID_RECORD. Nothing is stored.
 func TestS003_corrupt_or_foreign(t *testing.T) {
 	t.Parallel()
 	flipped := exampleA()
@@ -131,7 +131,7 @@ func TestS003_corrupt_or_foreign(t *testing.T) {
 		b[atMagic] = m
 		return b
 	}
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"bit flipped in a value", flipped, 2},
 		{"60 bytes", put32(exampleA()[:60], atLength, 48), 2},
 		{"length 13", put32(exampleA(), atLength, 13), 2},
@@ -142,11 +142,11 @@ func TestS003_corrupt_or_foreign(t *testing.T) {
 	})
 }
 
-// TestS004_one_batch_from_zero: a base offset other than 0 and a second batch are invalid; stray bytes that
-// announce a batch they do not hold are dropped.
+// TestS004_one_batch_from_zero: a nonzero base offset or a second batch is invalid; a trailing partial batch is
+// dropped.
 func TestS004_one_batch_from_zero(t *testing.T) {
 	t.Parallel()
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"base offset 5", put64(exampleA(), 0, 5), 87},
 		{"twice", append(exampleA(), exampleA()...), 87},
 	})
@@ -158,23 +158,23 @@ func TestS004_one_batch_from_zero(t *testing.T) {
 	}
 }
 
-// TestS005_cut_null_empty: a batch cut by one byte, null records and no bytes are invalid.
-func TestS005_cut_null_empty(t *testing.T) {
+// TestS005_truncated_null_empty: truncated, null and empty records are invalid.
+func TestS005_truncated_null_empty(t *testing.T) {
 	t.Parallel()
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"cut by a byte", exampleA()[:82], 87},
 		{"null", nil, 87},
 		{"empty", []byte{}, 87},
 	})
 }
 
-// TestS006_counts: a last offset delta, a count and records that do not agree are invalid.
+// TestS006_counts: the last offset delta and the record count must match the records.
 func TestS006_counts(t *testing.T) {
 	t.Parallel()
 	counts := func(last, count int32) []byte {
 		return resealed(put32(put32(exampleA(), atLastDelta, last), atCount, count))
 	}
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"delta 2 count 2", counts(2, 2), 87},
 		{"count 0", counts(1, 0), 87},
 		{"count 3 delta 2 two records", counts(2, 3), 87},
@@ -186,7 +186,7 @@ func TestS006_counts(t *testing.T) {
 // invalid.
 func TestS007_flags(t *testing.T) {
 	t.Parallel()
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"marker", exampleB(), 87},
 		{"delete horizon", resealed(put16(exampleA(), atAttributes, 0x40)), 87},
 		{"producer without sequence", resealed(put64(put16(exampleA(), atProducer+8, 0), atProducer, 1)), 87},
@@ -205,8 +205,8 @@ func TestS008_nulls_and_headers(t *testing.T) {
 	}
 }
 
-// TestProduce_transactional_without_id: transactional records under no transactional id are refused with the
-// id's error, in every partition.
+// TestProduce_transactional_without_id: transactional records without a transactional ID are rejected for every
+// partition.
 func TestProduce_transactional_without_id(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -221,7 +221,7 @@ func TestProduce_transactional_without_id(t *testing.T) {
 	}
 }
 
-// errorRecords are the indexes an answer lists; each must have a text.
+// errorRecords returns the indexes of a response's record errors and verifies that each has a message.
 func errorRecords(t testing.TB, p kmsg.ProduceResponseTopicPartition) []int32 {
 	t.Helper()
 	indexes := []int32{}
@@ -234,8 +234,8 @@ func errorRecords(t testing.TB, p kmsg.ProduceResponseTopicPartition) []int32 {
 	return indexes
 }
 
-// TestS009_compacted_topic_wants_keys: on a compacted topic a record without a key is invalid, and named by
-// its index from v8 on.
+// TestS009_compacted_topic_wants_keys: a compacted topic rejects a record without a key, and reports its index from v8
+// on.
 func TestS009_compacted_topic_wants_keys(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -243,15 +243,15 @@ func TestS009_compacted_topic_wants_keys(t *testing.T) {
 	c.mustProduce(tp, 0, plain(3, stamp))
 	bad := batch(record.BuilderOptions{}, rec{stamp, []byte("a"), nil}, rec{stamp, nil, []byte("b")}, rec{stamp, []byte("c"), nil})
 	for version, want := range map[int16]string{7: "[]", 8: "[1]", 9: "[1]", 13: "[1]"} {
-		p := c.refused(version, tp, bytes.Clone(bad), 87)
+		p := c.rejected(version, tp, bytes.Clone(bad), 87)
 		if got := fmt.Sprint(errorRecords(t, p)); got != want || (version >= 8) != (deref(p.ErrorMessage) != "") || p.LogStartOffset != 0 {
 			t.Errorf("v%d: records %s, message %q, log start %d; want records %s", version, got, deref(p.ErrorMessage), p.LogStartOffset, want)
 		}
 	}
 }
 
-// TestB029_bad_records_beside_good_partitions: of two partitions on a compacted topic the one with records
-// 0 and 2 without key is refused and lists both; the other is stored.
+// TestB029_bad_records_beside_good_partitions: keyless records fail only their own partition of a compacted topic, and
+// all are listed.
 func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -277,8 +277,8 @@ func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 	}
 }
 
-// TestS010_time_limits: timestamps too far ahead or behind are refused with their index; beside a missing
-// key the error is that of the timestamp, and both are listed.
+// TestS010_time_limits: out-of-range timestamps are rejected with their indexes. If a key is also missing, both records
+// are listed and the timestamp error is returned.
 func TestS010_time_limits(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -290,33 +290,33 @@ func TestS010_time_limits(t *testing.T) {
 		c.mustProduce(tp, 0, one(at))
 	}
 	for _, at := range []int64{now + 3660000, now - 70000} {
-		if p := c.refused(9, tp, one(at), 32); fmt.Sprint(errorRecords(t, p)) != "[1]" {
+		if p := c.rejected(9, tp, one(at), 32); fmt.Sprint(errorRecords(t, p)) != "[1]" {
 			t.Errorf("listed %v, want [1]", errorRecords(t, p))
 		}
 	}
 	both := batch(record.BuilderOptions{}, rec{now, nil, nil}, rec{now, key, nil}, rec{now + 3660000, key, nil})
-	if p := c.refused(9, tp, both, 32); fmt.Sprint(errorRecords(t, p)) != "[0 2]" {
+	if p := c.rejected(9, tp, both, 32); fmt.Sprint(errorRecords(t, p)) != "[0 2]" {
 		t.Errorf("listed %v, want [0 2]", errorRecords(t, p))
 	}
 }
 
-// TestS011_time_flags: no timestamp is stored on a CreateTime topic; the LogAppendTime flag is refused on a
-// LogAppendTime topic and taken off on a CreateTime one.
+// TestS011_time_flags: a CreateTime topic accepts records without timestamps and clears the LogAppendTime flag; a
+// LogAppendTime topic rejects that flag.
 func TestS011_time_flags(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	create, appended := c.topic(1), c.topic(1, "message.timestamp.type=LogAppendTime")
 	c.mustProduce(create, 0, batch(record.BuilderOptions{}, rec{-1, nil, []byte("v")}))
 	flagged := resealed(put16(exampleA(), atAttributes, 8))
-	c.refused(9, appended, bytes.Clone(flagged), 32)
+	c.rejected(9, appended, bytes.Clone(flagged), 32)
 	base := c.mustProduce(create, 0, flagged)
 	if b := batches(t, c.stored(create, base))[0]; b.Attributes() != 0 || b.MaxTimestamp() != stamp+5 {
 		t.Errorf("attributes %04x, max timestamp %d", b.Attributes(), b.MaxTimestamp())
 	}
 }
 
-// TestS012_max_timestamp_corrected: a largest timestamp that is wrong in the header is stored right, with a
-// right CRC, and the lookup of the largest timestamp answers the true one.
+// TestS012_max_timestamp_corrected: a wrong max timestamp in the batch header is corrected, with a new CRC, and
+// ListOffsets returns the true value.
 func TestS012_max_timestamp_corrected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -328,23 +328,23 @@ func TestS012_max_timestamp_corrected(t *testing.T) {
 	c.wantOffset(tp, -3, found{1, stamp + 5, 0})
 }
 
-// TestS013_max_message_bytes: the limit counts the batch as sent, to the byte; where the broker
-// decompresses, what it makes counts as well.
+// TestS013_max_message_bytes: max.message.bytes applies exactly, both to the batch as sent and after the broker
+// re-encodes it.
 func TestS013_max_message_bytes(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
-	c.refused(9, c.topic(1, "max.message.bytes=82"), exampleA(), 10)
+	c.rejected(9, c.topic(1, "max.message.bytes=82"), exampleA(), 10)
 	c.mustProduce(c.topic(1, "max.message.bytes=83"), 0, exampleA())
 	zeros := batch(record.BuilderOptions{Codec: record.Gzip}, rec{stamp, nil, make([]byte, 1000)})
-	c.refused(9, c.topic(1, "max.message.bytes=500", "compression.type=uncompressed"), zeros, 10)
+	c.rejected(9, c.topic(1, "max.message.bytes=500", "compression.type=uncompressed"), zeros, 10)
 }
 
-// TestS014_larger_than_a_segment: a batch within max.message.bytes but larger than a segment is refused.
+// TestS014_larger_than_a_segment: a batch larger than a segment is rejected even if it is within max.message.bytes.
 func TestS014_larger_than_a_segment(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "segment.bytes=1048576", "max.message.bytes=2000000")
-	c.refused(9, tp, sized(1200000, stamp), 18)
+	c.rejected(9, tp, sized(1200000, stamp), 18)
 }
 
 func zstdOf(b []byte) []byte {
@@ -355,8 +355,8 @@ func zstdOf(b []byte) []byte {
 	return w.EncodeAll(b, nil)
 }
 
-// TestS015_codecs: gzip, lz4, snappy with and without framing and zstd are stored as sent; zstd below v7 is
-// refused.
+// TestS015_codecs: gzip, lz4, framed and unframed snappy, and zstd batches are stored as sent; zstd is rejected below
+// v7.
 func TestS015_codecs(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -373,11 +373,11 @@ func TestS015_codecs(t *testing.T) {
 			t.Errorf("%s: stored %x, sent %x", name, got, b)
 		}
 	}
-	c.refused(6, c.topic(1), packed, 76)
+	c.rejected(6, c.topic(1), packed, 76)
 }
 
-// TestB039_snappy_in_both_framings: snappy in one bare block and in chunks is taken by a plain topic, by a compacted one
-// and by one that packs with gzip, each readable to the last record and, where nothing is repacked, byte for byte.
+// TestB039_snappy_in_both_framings: raw and chunked snappy are accepted by plain, compacted and gzip topics, and are
+// stored unchanged unless recompressed.
 func TestB039_snappy_in_both_framings(t *testing.T) {
 	t.Parallel()
 	n := start(t, "log.cleaner.backoff.ms=20")
@@ -418,7 +418,7 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 				t.Errorf("%s, %s: stored %x, sent %x", name, kind, raw, want)
 			}
 		}
-		// The cleaner reads both, too: of each key the last value is left.
+		// The cleaner also reads both framings and keeps each key's last value.
 		tp := c.topic(1, "cleanup.policy=compact", "min.cleanable.dirty.ratio=0.01", "segment.ms=1", "delete.retention.ms=100000000")
 		for i := range 4 {
 			b := pack(20 + i)
@@ -432,7 +432,7 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 				raw = append(raw, b...)
 			}
 			left = recordsOf(t, raw)
-			return len(left) == 8 // what is written to last is not cleaned
+			return len(left) == 8 // the active segment is not cleaned
 		})
 		values := map[string]string{}
 		for _, r := range left {
@@ -444,9 +444,8 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 	}
 }
 
-// TestB041_zstd_and_old_versions: zstd is taken from Produce 7 on, older ones are 76 and store nothing. A topic that
-// is packed with zstd is not read below Fetch 10 (76); from one that takes what producers send, zstd is passed on
-// to every version.
+// TestB041_zstd_and_old_versions: zstd requires Produce v7, and a topic with compression.type=zstd requires Fetch v10.
+// With compression.type=producer, zstd batches are returned to every Fetch version.
 func TestB041_zstd_and_old_versions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -454,7 +453,7 @@ func TestB041_zstd_and_old_versions(t *testing.T) {
 	for kind, refusesOld := range map[string]bool{"zstd": true, "producer": false, "gzip": false} {
 		tp := c.topic(1, "compression.type="+kind)
 		for version := int16(3); version <= 6; version++ {
-			c.refused(version, tp, bytes.Clone(packed), 76)
+			c.rejected(version, tp, bytes.Clone(packed), 76)
 		}
 		if p := c.produce(7, tp, 0, bytes.Clone(packed)); p.ErrorCode != 0 {
 			t.Errorf("%s, Produce 7: error %d", kind, p.ErrorCode)
@@ -471,12 +470,12 @@ func TestB041_zstd_and_old_versions(t *testing.T) {
 			}
 		}
 	}
-	c.refused(6, c.topic(1), packed, 76)
+	c.rejected(6, c.topic(1), packed, 76)
 }
 
-// TestS017_streams_with_too_much: two gzip members are read as one, bytes behind the last record are
-// invalid, and so is a codec that does not exist.
-func TestS017_streams_with_too_much(t *testing.T) {
+// TestS017_trailing_compressed_data: concatenated gzip members are accepted; trailing bytes after the last record and
+// unknown codecs are invalid.
+func TestS017_trailing_compressed_data(t *testing.T) {
 	t.Parallel()
 	body := exampleA()[record.HeaderSize:]
 	pack := func(parts ...[]byte) []byte {
@@ -494,15 +493,15 @@ func TestS017_streams_with_too_much(t *testing.T) {
 	if got := recordsOf(t, c.stored(tp, 0)); len(got) != 2 {
 		t.Errorf("%d records, want 2", len(got))
 	}
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"bytes behind the last record", withBody(exampleA(), 1, pack(body, []byte{0})), 87},
 		{"codec 6", withBody(exampleA(), 6, body), 87},
 		{"not gzip at all", withBody(exampleA(), 1, body), 87},
 	})
 }
 
-// TestS018_topic_compression: a topic with a codec of its own stores batches in it, records and producer
-// fields unchanged; one that keeps the producer's stores what came.
+// TestS018_topic_compression: batches are recompressed to the topic's codec with records and producer fields unchanged;
+// compression.type=producer stores them as sent.
 func TestS018_topic_compression(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -535,8 +534,7 @@ func TestS018_topic_compression(t *testing.T) {
 	}
 }
 
-// TestS020_unused_attribute_bits: bits without a meaning are stored, and cleared where the broker writes
-// the attributes anyway.
+// TestS020_unused_attribute_bits: unused attribute bits are preserved unless the broker rewrites the attributes.
 func TestS020_unused_attribute_bits(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -550,9 +548,9 @@ func TestS020_unused_attribute_bits(t *testing.T) {
 	}
 }
 
-// TestE045_refused_produce: acks=2 is refused for each partition that passed the earlier checks, a client
-// may not write an internal topic, and acks=0 to a partition that is not there closes the connection.
-func TestE045_refused_produce(t *testing.T) {
+// TestE045_rejected_produce: acks=2 and writes to internal topics are rejected, and acks=0 to an unknown partition
+// closes the connection.
+func TestE045_rejected_produce(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -580,7 +578,7 @@ func TestE045_refused_produce(t *testing.T) {
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorKey = "g"
 	offsets := topic{name: "__consumer_offsets"}
-	for deadline := time.Now().Add(patience); do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode != 0; {
+	for deadline := time.Now().Add(testTimeout); do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode != 0; {
 		if time.Now().After(deadline) {
 			t.Fatal("no coordinator")
 		}
@@ -593,9 +591,8 @@ func TestE045_refused_produce(t *testing.T) {
 	c.closed()
 }
 
-// TestB007_acks_zero_is_silent: of two produces with acks=0 and a Metadata on one connection only the last
-// is answered, and the records are there; a produce with acks=0 that fails closes the connection without
-// a byte.
+// TestB007_acks_zero_is_silent: Produce with acks=0 stores the records without a response, and closes the connection on
+// failure.
 func TestB007_acks_zero_is_silent(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -620,8 +617,8 @@ func TestB007_acks_zero_is_silent(t *testing.T) {
 	}
 }
 
-// TestB028_header_disagrees_with_records: batches whose counts, deltas, record sizes or base offset are wrong
-// are refused though their CRC is right.
+// TestB028_header_disagrees_with_records: batches with a valid CRC but wrong counts, deltas, record sizes or base
+// offset are rejected.
 func TestB028_header_disagrees_with_records(t *testing.T) {
 	t.Parallel()
 	three := plain(3, stamp)
@@ -629,12 +626,12 @@ func TestB028_header_disagrees_with_records(t *testing.T) {
 		return resealed(put32(put32(bytes.Clone(three), atLastDelta, last), atCount, count))
 	}
 	long := bytes.Clone(three)
-	long[record.HeaderSize] = 0x7e // the first record says it has 63 bytes
+	long[record.HeaderSize] = 0x7e // set the first record's length to 63
 	swapped := bytes.Clone(three)
 	size := (len(three) - record.HeaderSize) / 3
 	second := record.HeaderSize + size
 	swapped[second+3], swapped[second+size+3] = 4, 2 // offset deltas 0, 2, 1
-	refuseAll(t, []refusal{
+	rejectAll(t, []rejection{
 		{"count 3 delta 4", with(4, 3), 87},
 		{"count 0", with(2, 0), 87},
 		{"count -1", with(2, -1), 87},
@@ -650,8 +647,8 @@ func TestB028_header_disagrees_with_records(t *testing.T) {
 	c.wantOffset(tp, stamp+2, found{2, stamp + 2, 0})
 }
 
-// TestB031_broker_stamped_batches: on a LogAppendTime topic plain and compressed batches get the flag, the
-// wall clock and a right CRC; after the topic goes back to CreateTime they stay readable.
+// TestB031_broker_stamped_batches: LogAppendTime sets the flag, time and CRC of plain and compressed batches, which
+// stay readable after a switch to CreateTime.
 func TestB031_broker_stamped_batches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -675,7 +672,7 @@ func TestB031_broker_stamped_batches(t *testing.T) {
 	c.mustProduce(tp, 0, exampleD())
 	check(c.stored(tp, 0), 8)
 	c.alterTopic(tp, "message.timestamp.type", "CreateTime")
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		if p := c.produce(9, tp, 0, exampleA()); p.LogAppendTime == -1 {
 			break
 		}
@@ -705,8 +702,8 @@ func (c *client) alterTopic(tp topic, name, value string) {
 	}
 }
 
-// TestB056_size_limits: max.message.bytes counts the batch as sent: 9 KB that expand to 500 KB pass, 10001
-// bytes do not, 10000 do. A request above socket.request.max.bytes closes the connection before it is sent.
+// TestB056_size_limits: max.message.bytes is an inclusive limit on the compressed size. A request above
+// socket.request.max.bytes closes the connection before its body is sent.
 func TestB056_size_limits(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -721,11 +718,11 @@ func TestB056_size_limits(t *testing.T) {
 		t.Fatalf("the batch has %d bytes", len(packed))
 	}
 	c.mustProduce(tp, 0, packed)
-	c.refused(9, tp, sized(10_001, stamp), 10)
+	c.rejected(9, tp, sized(10_001, stamp), 10)
 	c.mustProduce(tp, 0, sized(10_000, stamp))
 	c.write(append(binary.BigEndian.AppendUint32(nil, 104857601), unhex("0000 0009 00000001 0001 78")...))
 	c.closed()
-	// A request of just that many bytes is taken.
+	// A request exactly at the limit is accepted.
 	small := start(t, "socket.request.max.bytes=20000")
 	c = small.dial(t)
 	tp = c.topic(1)
@@ -737,8 +734,8 @@ func TestB056_size_limits(t *testing.T) {
 	}
 	exact := 20000 - (len(frame(19000)) - 4 - 19000)
 	c.write(frame(exact))
-	if answer, err := c.frame(); err != nil || len(frame(exact)) != 20004 {
-		t.Errorf("a request of %d bytes: %x, %v", len(frame(exact))-4, answer, err)
+	if response, err := c.frame(); err != nil || len(frame(exact)) != 20004 {
+		t.Errorf("a request of %d bytes: %x, %v", len(frame(exact))-4, response, err)
 	}
 	if end := c.offset(4, tp, 0, -1, -1).Offset; end != 1 {
 		t.Errorf("the log ends at %d", end)
@@ -747,9 +744,8 @@ func TestB056_size_limits(t *testing.T) {
 	c.closed()
 }
 
-// Errors of one partition leave its neighbours alone, and the answer lists topics and partitions in the order of
-// the request, also one that is named twice.
-func TestProduce_order_of_answers(t *testing.T) {
+// Partitions fail independently, and the response keeps the request order, including duplicates.
+func TestProduce_response_order(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	one, two := c.topic(3), c.topic(1)

@@ -16,7 +16,7 @@ type quota struct {
 	value float64
 }
 
-// entity is whose quota: pairs of a type and a name, "<default>" for the default.
+// entity is a quota entity as pairs of type and name, with "<default>" for the default.
 type entity []string
 
 func who(parts ...string) entity { return parts }
@@ -99,7 +99,7 @@ func quotasRequest(strict bool, filter ...match) *kmsg.DescribeClientQuotasReque
 	return req
 }
 
-// quotas lists what a filter finds, one line for each entity, sorted.
+// quotas returns one sorted line for each entity that matches a filter.
 func (c *client) quotas(version int16, strict bool, filter ...match) (lines []string, code int16) {
 	c.t.Helper()
 	resp := do[*kmsg.DescribeClientQuotasResponse](c, version, quotasRequest(strict, filter...))
@@ -143,7 +143,8 @@ func (c *client) wantQuotas(want []string, strict bool, filter ...match) {
 const producerRate = "producer_byte_rate"
 
 func TestM054_client_quotas(t *testing.T) {
-	// Client quotas are set, found by every kind of filter, changed and removed, through brokers and controllers; validate_only changes nothing; they outlive a restart.
+	// Client quotas can be set, filtered, changed and removed on both listeners, and survive a restart; validate_only
+	// changes nothing.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -210,7 +211,8 @@ func TestM054_client_quotas(t *testing.T) {
 }
 
 func TestM054_client_quota_faults(t *testing.T) {
-	// Each fault of AlterClientQuotas is 42, spoils its own entity only, and is answered in the request's order; each of a filter is 42, an unknown kind of entity in it 35.
+	// An invalid AlterClientQuotas entry returns INVALID_REQUEST for that entity only, in request order. So does an
+	// invalid filter, except that an unknown entity type returns UNSUPPORTED_VERSION.
 	t.Parallel()
 	c := start(t).dial(t)
 	fine := []quota{{producerRate, 5}}

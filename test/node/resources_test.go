@@ -24,7 +24,7 @@ func (c *client) resources(version int16, kinds ...kmsg.ConfigResourceType) stri
 	for _, r := range resp.ConfigResources {
 		kind := kmsg.ConfigResourceType(r.Type)
 		if version == 0 {
-			kind = ofMetrics // the type came with v1
+			kind = ofMetrics // v0 has no type field
 		}
 		list = append(list, fmt.Sprintf("%d:%s", kind, r.Name))
 	}
@@ -32,7 +32,8 @@ func (c *client) resources(version int16, kinds ...kmsg.ConfigResourceType) stri
 }
 
 func TestListConfigResources(t *testing.T) {
-	// ListConfigResources v0 lists subscriptions to metrics; v1 the types asked for, all for none: groups and subscriptions that have settings, brokers, their loggers, topics; an unknown type is 35 for all.
+	// ListConfigResources v0 lists client metrics subscriptions. v1 lists the requested resource types, or all if none
+	// is given, and returns UNSUPPORTED_VERSION for an unknown type.
 	t.Parallel()
 	c := start(t).dial(t)
 	c.createTopic("tt", 1)
@@ -71,7 +72,8 @@ func TestListConfigResources(t *testing.T) {
 }
 
 func TestM049_groups_and_subscriptions(t *testing.T) {
-	// Settings of groups and of subscriptions to clients' metrics: each illegal name, value and operation with Kafka's code, by broker and by controller; what was set is shown with its source, the rest with its default.
+	// Invalid group and client metrics configs return Kafka's error codes on both listeners. Valid ones are described
+	// with their source, and unset ones with their default.
 	t.Parallel()
 	n := start(t)
 	c, controller := n.dial(t), n.controller(t)
@@ -138,7 +140,8 @@ func TestM049_groups_and_subscriptions(t *testing.T) {
 }
 
 func TestControllerDescribesConfigs(t *testing.T) {
-	// A controller answers DescribeConfigs 1 to 4 as its node's broker does: topics, groups, subscriptions, its own node, all brokers, its logger; another node is 42.
+	// A controller's DescribeConfigs v1 to v4 matches its node's broker for every resource type, and returns
+	// INVALID_REQUEST for another node.
 	t.Parallel()
 	n := start(t, "log.retention.bytes=7000000")
 	c, controller := n.dial(t), n.controller(t)
@@ -172,7 +175,7 @@ func TestControllerDescribesConfigs(t *testing.T) {
 	}
 }
 
-// plainConfig is a setting without pointers.
+// plainConfig formats a config entry for comparison.
 func plainConfig(entry kmsg.DescribeConfigsResponseResourceConfig) []string {
 	out := []string{entry.Name, deref(entry.Value), fmt.Sprint(entry.Source, entry.ConfigType, entry.ReadOnly, entry.IsSensitive)}
 	for _, s := range entry.ConfigSynonyms {
@@ -182,7 +185,8 @@ func plainConfig(entry kmsg.DescribeConfigsResponseResourceConfig) []string {
 }
 
 func TestLoggers(t *testing.T) {
-	// A node's one logger, root, is shown with its level and takes another at once, by broker and controller; validate_only, unknown levels, loggers and operations, the old AlterConfigs and another node's loggers change nothing; a restart takes it back.
+	// The root logger's level can be read and changed on both listeners until the next restart. validate_only, invalid
+	// changes, AlterConfigs and requests for another node have no effect.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)

@@ -29,7 +29,7 @@ func (c *client) session(version int16, positions ...position) *session {
 	return &session{c: c, version: version, id: resp.SessionID, epoch: 1, first: resp}
 }
 
-// request is the next fetch of the session; positions are added or changed.
+// request builds the session's next fetch, adding or updating positions.
 func (s *session) request(wait time.Duration, positions ...position) *kmsg.FetchRequest {
 	req := fetchRequest(positions...)
 	req.SessionID, req.SessionEpoch, req.MaxWaitMillis = s.id, s.epoch, int32(wait.Milliseconds())
@@ -59,8 +59,8 @@ func forget(req *kmsg.FetchRequest, tp topic, partitions ...int32) *kmsg.FetchRe
 	return req
 }
 
-// TestB042_idle_session: an incremental fetch of 50 idle partitions waits its time and lists none of them;
-// after a produce to one, the answer comes at once with exactly that one.
+// TestB042_idle_session: an incremental fetch of 50 idle partitions waits and returns none; after a produce it
+// immediately returns only that partition.
 func TestB042_idle_session(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -87,14 +87,14 @@ func TestB042_idle_session(t *testing.T) {
 	correlation := c.send(13, req)
 	n.dial(t).mustProduce(tp, 17, exampleA())
 	before := time.Now()
-	p := c.only(c.answer(13, req, correlation).(*kmsg.FetchResponse))
-	if waited := time.Since(before); p.Partition != 17 || len(p.RecordBatches) != len(exampleA()) || waited > patience/2 {
+	p := c.only(c.response(13, req, correlation).(*kmsg.FetchResponse))
+	if waited := time.Since(before); p.Partition != 17 || len(p.RecordBatches) != len(exampleA()) || waited > testTimeout/2 {
 		t.Errorf("partition %d with %d bytes after %v", p.Partition, len(p.RecordBatches), waited)
 	}
 }
 
-// TestB156_forgotten_by_id: a partition forgotten by topic id is not served any more; added again it is
-// served from its new offset; forgetting all ends the session.
+// TestB156_forgotten_by_id: a forgotten partition is not served until it is added again, at its new offset. Forgetting
+// all partitions closes the session.
 func TestB156_forgotten_by_id(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -125,8 +125,9 @@ func TestB156_forgotten_by_id(t *testing.T) {
 	}
 }
 
-// TestFetch_session_errors: an unknown session is 70, a wrong epoch 71, names where ids were or the reverse
-// 106, and an epoch that is wrong besides goes first; the answers list nothing.
+// TestFetch_session_errors: an unknown session returns FETCH_SESSION_ID_NOT_FOUND, a wrong epoch
+// INVALID_FETCH_SESSION_EPOCH, and a switch between topic names and IDs FETCH_SESSION_TOPIC_ID_ERROR, in that order of
+// precedence and without partitions.
 func TestFetch_session_errors(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -165,8 +166,8 @@ func TestFetch_session_errors(t *testing.T) {
 	}
 }
 
-// TestFetch_session_rotation: where the answer has no room for all, partitions that had none are first in
-// the next one, so that each is served in its turn.
+// TestFetch_session_rotation: partitions left out by the size limit come first in the next response, so that none
+// starves.
 func TestFetch_session_rotation(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -202,8 +203,8 @@ func TestFetch_session_rotation(t *testing.T) {
 	}
 }
 
-// TestSession_deleted_topic: a session by topic id whose topic is deleted answers UNKNOWN_TOPIC_OR_PARTITION, and once a
-// topic of the same name is there again INCONSISTENT_TOPIC_ID; a fetch that never knew the id answers UNKNOWN_TOPIC_ID.
+// TestSession_deleted_topic: a session by topic ID returns UNKNOWN_TOPIC_OR_PARTITION after the topic is deleted and
+// INCONSISTENT_TOPIC_ID after it is recreated. A new fetch returns UNKNOWN_TOPIC_ID.
 func TestSession_deleted_topic(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -227,11 +228,11 @@ func TestSession_deleted_topic(t *testing.T) {
 		t.Errorf("deleted, and asked for again: error %d, want 3", got)
 	}
 	outside := func() int16 { return code(c.fetchAll(13, fetchRequest(at(gone, 0)))) }
-	for end := time.Now().Add(patience); outside() != 100; {
+	for end := time.Now().Add(testTimeout); outside() != 100; {
 		if time.Now().After(end) {
 			t.Fatalf("outside of the session: error %d, want 100", outside())
 		}
-		time.Sleep(time.Millisecond) // what the node knows of topics follows its partitions by a moment
+		time.Sleep(time.Millisecond) // the metadata image lags the replicas briefly
 	}
 	c.createTopic(gone.name, 1)
 	if got := code(s.next(0)); got != 103 {

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 )
 
-// transactionalClients are franz-go as it is, with an epoch for each transaction, and as it was before.
+// transactionalClients configures franz-go with and without per-transaction epoch bumps (KIP-890).
 var transactionalClients = map[string][]kgo.Opt{
 	"v2": nil,
 	"v0": {kgo.MaxVersions(kversion.V3_5_0())},
@@ -28,8 +28,7 @@ func kgoClient(t *testing.T, n *node, opts ...kgo.Opt) *kgo.Client {
 	return cl
 }
 
-// A transactional producer commits and aborts by turns; whoever reads committed records sees exactly those of the
-// transactions that were committed.
+// When a producer alternates commits and aborts, a read_committed consumer sees exactly the committed records.
 func TestTransactionsOfAClient(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -38,7 +37,7 @@ func TestTransactionsOfAClient(t *testing.T) {
 			t.Parallel()
 			c := n.dial(t)
 			in := c.topic(3)
-			ctx, cancel := context.WithTimeout(context.Background(), 3*patience)
+			ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 			defer cancel()
 			cl := kgoClient(t, n, append(opts, kgo.TransactionalID("client-"+in.name), kgo.DefaultProduceTopic(in.name))...)
 			want := 0
@@ -86,8 +85,7 @@ func TestTransactionsOfAClient(t *testing.T) {
 	}
 }
 
-// A consume-transform-produce loop in transactions: what it commits of offsets and output stands and falls together, also
-// when it aborts and when its producer is fenced by the next.
+// A consume-transform-produce loop commits offsets and output atomically, including across aborts and producer fencing.
 func TestTransactionsWithOffsets(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -100,7 +98,7 @@ func TestTransactionsWithOffsets(t *testing.T) {
 			for i := range records {
 				c.mustProduce(in, int32(i%2), plain(1, stamp+int64(i)))
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), 3*patience)
+			ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 			defer cancel()
 			turns := 0
 			session := func() *kgo.GroupTransactSession {
@@ -160,7 +158,7 @@ func TestTransactionsWithOffsets(t *testing.T) {
 	}
 }
 
-// A producer whose transactional id another took is fenced, and what it left open is aborted.
+// A new producer with the same transactional ID fences the old one and aborts its open transaction.
 func TestFencedClient(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -169,7 +167,7 @@ func TestFencedClient(t *testing.T) {
 			t.Parallel()
 			c := n.dial(t)
 			tp := c.topic(1)
-			ctx, cancel := context.WithTimeout(context.Background(), 3*patience)
+			ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 			defer cancel()
 			first := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name), kgo.DefaultProduceTopic(tp.name))...)
 			second := kgoClient(t, n, append(opts, kgo.TransactionalID("fenced-"+tp.name), kgo.DefaultProduceTopic(tp.name))...)

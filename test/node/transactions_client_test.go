@@ -12,11 +12,11 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// verificationOff lets transactional batches in that no coordinator knows of.
+// verificationOff accepts transactional batches without checking with the coordinator.
 const verificationOff = "transaction.partition.verification.enable=false"
 
-// calm keeps a marker, which has the node's time, in the segment of old records.
-const calm = "segment.ms=9000000000000000000"
+// noTimeRoll keeps a marker's current timestamp from rolling a segment of old records.
+const noTimeRoll = "segment.ms=9000000000000000000"
 
 var unverified struct {
 	once sync.Once
@@ -24,8 +24,7 @@ var unverified struct {
 	err  error
 }
 
-// transactional is a node that takes transactional batches unverified, shared by the tests, each with topics and
-// producer ids of its own.
+// transactional connects to a shared node with verificationOff. Tests must use their own topics and producer IDs.
 func transactional(t testing.TB) *client {
 	t.Helper()
 	if target := os.Getenv("STELE_NODE_TARGET"); target != "" {
@@ -43,7 +42,7 @@ func transactional(t testing.TB) *client {
 	return unverified.n.dial(t)
 }
 
-// txnBatch is a batch of n records in a transaction.
+// txnBatch returns a transactional batch of n records.
 func txnBatch(id int64, epoch int16, sequence int32, n int) []byte {
 	records := make([]rec, n)
 	for i := range records {
@@ -52,8 +51,7 @@ func txnBatch(id int64, epoch int16, sequence int32, n int) []byte {
 	return batch(record.BuilderOptions{Producer: &record.Producer{ID: id, Epoch: epoch, BaseSequence: sequence}, Transactional: true}, records...)
 }
 
-// inTransaction produces a batch under a transactional id, at the last version whose producers add partitions to their
-// transactions themselves.
+// inTransaction produces a batch with a transactional ID.
 func (c *client) inTransaction(version int16, tp topic, records []byte) kmsg.ProduceResponseTopicPartition {
 	c.t.Helper()
 	req := produceRequest(version, -1, tp, 0, records)
@@ -62,7 +60,7 @@ func (c *client) inTransaction(version int16, tp topic, records []byte) kmsg.Pro
 	return do[*kmsg.ProduceResponse](c, version, req).Topics[0].Partitions[0]
 }
 
-// store appends a transactional batch, which must get this offset.
+// store appends a transactional batch and verifies its base offset.
 func (c *client) store(tp topic, records []byte, want int64) {
 	c.t.Helper()
 	if p := c.inTransaction(11, tp, records); p.ErrorCode != 0 || p.BaseOffset != want {
@@ -70,7 +68,7 @@ func (c *client) store(tp topic, records []byte, want int64) {
 	}
 }
 
-// mark is a marker for partitions of one topic.
+// mark builds a transaction marker for partitions of one topic.
 func mark(id int64, epoch int16, commit bool, coordinator int32, tp topic, partitions ...int32) kmsg.WriteTxnMarkersRequestMarker {
 	m := kmsg.NewWriteTxnMarkersRequestMarker()
 	m.ProducerID, m.ProducerEpoch, m.Committed, m.CoordinatorEpoch = id, epoch, commit, coordinator
@@ -97,7 +95,7 @@ func (c *client) endTxn(m kmsg.WriteTxnMarkersRequestMarker) int16 {
 	return c.markers(version, m).Markers[0].Topics[0].Partitions[0].ErrorCode
 }
 
-// mustEnd is endTxn that must succeed.
+// mustEnd writes a marker and fails the test on error.
 func (c *client) mustEnd(tp topic, id int64, epoch int16, commit bool) {
 	c.t.Helper()
 	if code := c.endTxn(mark(id, epoch, commit, 0, tp, 0)); code != 0 {
@@ -105,13 +103,13 @@ func (c *client) mustEnd(tp topic, id int64, epoch int16, commit bool) {
 	}
 }
 
-// producers describes those of partition 0.
+// producers sends DescribeProducers.
 func (c *client) producers(tp topic, partitions ...int32) []kmsg.DescribeProducersResponseTopicPartition {
 	c.t.Helper()
 	req := kmsg.NewPtrDescribeProducersRequest()
-	wanted := kmsg.NewDescribeProducersRequestTopic()
-	wanted.Topic, wanted.Partitions = tp.name, partitions
-	req.Topics = append(req.Topics, wanted)
+	topicSpec := kmsg.NewDescribeProducersRequestTopic()
+	topicSpec.Topic, topicSpec.Partitions = tp.name, partitions
+	req.Topics = append(req.Topics, topicSpec)
 	return do[*kmsg.DescribeProducersResponse](c, 0, req).Topics[0].Partitions
 }
 
@@ -123,7 +121,7 @@ func (c *client) committed(tp topic, offset int64) kmsg.FetchResponseTopicPartit
 	return c.only(c.fetchAll(11, req))
 }
 
-// aborted is the list of a fetch in short; "null" is not the same as an empty one.
+// aborted formats a fetch's aborted transactions, distinguishing null from empty.
 func aborted(p kmsg.FetchResponseTopicPartition) string {
 	if p.AbortedTransactions == nil {
 		return "null"
@@ -135,7 +133,7 @@ func aborted(p kmsg.FetchResponseTopicPartition) string {
 	return fmt.Sprint(text)
 }
 
-// baseOffsets are those of the batches of a fetch.
+// baseOffsets formats the base offsets of the fetched batches.
 func baseOffsets(t testing.TB, p kmsg.FetchResponseTopicPartition) string {
 	t.Helper()
 	var all []int64
@@ -145,7 +143,7 @@ func baseOffsets(t testing.TB, p kmsg.FetchResponseTopicPartition) string {
 	return fmt.Sprint(all)
 }
 
-// stable is the last stable offset as ListOffsets says it to read_committed.
+// stable returns the last stable offset from ListOffsets.
 func (c *client) stable(tp topic) int64 {
 	c.t.Helper()
 	req := offsetsRequest(tp, -1, -1, 0)

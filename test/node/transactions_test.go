@@ -11,13 +11,12 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// TestS038_last_stable_offset: of two overlapping transactions, ended one after the other, the last stable offset is
-// the first offset of the earliest that is open: in ListOffsets with read_committed, and in Fetch, which gives nothing at
-// or above it to read_committed.
+// TestS038_last_stable_offset: with overlapping transactions, the last stable offset in ListOffsets and Fetch is the
+// first offset of the earliest open one, and read_committed stops there.
 func TestS038_last_stable_offset(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	tp, one, two := c.topic(1, calm), c.producerID(), c.producerID()
+	tp, one, two := c.topic(1, noTimeRoll), c.producerID(), c.producerID()
 	c.mustProduce(tp, 0, plain(10, stamp))
 	c.store(tp, txnBatch(one, 0, 0, 5), 10)
 	c.store(tp, txnBatch(two, 0, 0, 3), 15)
@@ -41,18 +40,18 @@ func TestS038_last_stable_offset(t *testing.T) {
 	look("both ended", 20, 20, "[10 15 18 19]")
 }
 
-// TestS039_marker_errors: a marker of an older coordinator is refused with 52, one of an older producer with 47, a plain
-// batch inside a transaction with 48. In transaction.version 2 a marker with the epoch of an open transaction is 47, and
-// the marker that ended it is taken again.
+// TestS039_marker_errors: markers with a stale coordinator or producer epoch are rejected, as is a non-transactional
+// batch inside a transaction. With transaction.version 2, a marker must bump the epoch, and a retried marker is
+// accepted.
 func TestS039_marker_errors(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	tp, id := c.topic(1, calm), c.producerID()
+	tp, id := c.topic(1, noTimeRoll), c.producerID()
 	if code := c.endTxn(mark(c.producerID(), 0, true, -2, tp, 0)); code != 52 {
 		t.Errorf("a coordinator older than none: error %d", code)
 	}
 	c.store(tp, txnBatch(id, 5, 0, 1), 0)
-	c.refused(9, tp, idempotent(id, 5, 1, 1), 48)
+	c.rejected(9, tp, idempotent(id, 5, 1, 1), 48)
 	v2 := func(epoch int16, coordinator int32) kmsg.WriteTxnMarkersRequestMarker {
 		m := mark(id, epoch, true, coordinator, tp, 0)
 		m.TransactionVersion = 2
@@ -70,7 +69,7 @@ func TestS039_marker_errors(t *testing.T) {
 		{mark(id, 6, true, 6, tp, 0), 52, 3},
 		{v2(7, 6), 52, 3},
 		{mark(id, 5, true, 7, tp, 0), 47, 3},
-		{mark(id, 6, false, 7, tp, 0), 0, 4}, // nothing is open: it changes nothing, and is written
+		{mark(id, 6, false, 7, tp, 0), 0, 4}, // written even without an open transaction
 	} {
 		if code := c.endTxn(step.marker); code != step.code || c.end(tp) != step.end {
 			t.Errorf("step %d: error %d, end %d; want %d, %d", i, code, c.end(tp), step.code, step.end)
@@ -89,12 +88,12 @@ func TestS039_marker_errors(t *testing.T) {
 	c.store(tp, txnBatch(id, 6, 0, 1), 4)
 }
 
-// TestS047_aborted_lists: two transactions from 10 and 15, aborted at 18 and committed at 19: fetches from 10 and 12 name
-// the aborted one, from 19 there is an empty list, and no list for read_uncommitted. In every version, and in a session.
+// TestS047_aborted_lists: in every Fetch version and in sessions, an aborted transaction is listed only for fetches
+// that overlap it. The list is otherwise empty, or null for read_uncommitted.
 func TestS047_aborted_lists(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	tp, one, two := c.topic(1, calm), c.producerID(), c.producerID()
+	tp, one, two := c.topic(1, noTimeRoll), c.producerID(), c.producerID()
 	c.mustProduce(tp, 0, plain(10, stamp))
 	c.store(tp, txnBatch(one, 0, 0, 5), 10)
 	c.store(tp, txnBatch(two, 0, 0, 3), 15)
@@ -139,12 +138,12 @@ func TestS047_aborted_lists(t *testing.T) {
 	}
 }
 
-// TestB074_fetch_inside_an_aborted_transaction: aborted from 10 to its marker at 15: named for fetches from 10, 12 and 15,
-// not from 16.
+// TestB074_fetch_inside_an_aborted_transaction: a transaction aborted over offsets 10 to 15 is listed for fetches from
+// 10, 12 and 15, but not from 16.
 func TestB074_fetch_inside_an_aborted_transaction(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	tp, id := c.topic(1, calm), c.producerID()
+	tp, id := c.topic(1, noTimeRoll), c.producerID()
 	c.mustProduce(tp, 0, plain(10, stamp))
 	c.store(tp, txnBatch(id, 0, 0, 5), 10)
 	c.mustEnd(tp, id, 0, false)
@@ -158,13 +157,12 @@ func TestB074_fetch_inside_an_aborted_transaction(t *testing.T) {
 	}
 }
 
-// TestE031_E039_read_committed_waits: a transaction is open from 20, the log ends at 25: latest is 25 for read_uncommitted
-// and 20 for read_committed, the time of record 22 is found by the former alone. A read_committed fetch at 20 waits while
-// the high watermark rises, and the abort brings it the records with the aborted transaction.
+// TestE031_E039_read_committed_waits: an open transaction hides its offsets from read_committed ListOffsets. A
+// read_committed fetch waits until the abort, then returns the records and the aborted transaction.
 func TestE031_E039_read_committed_waits(t *testing.T) {
 	t.Parallel()
 	c, other := transactional(t), transactional(t)
-	tp, id := c.topic(1, calm), c.producerID()
+	tp, id := c.topic(1, noTimeRoll), c.producerID()
 	epoch := c.leaderEpoch(tp)
 	c.mustProduce(tp, 0, plain(20, stamp-100))
 	c.store(tp, txnBatch(id, 0, 0, 5), 20)
@@ -185,7 +183,7 @@ func TestE031_E039_read_committed_waits(t *testing.T) {
 		}
 	}
 	req := fetchRequest(at(tp, 20))
-	req.IsolationLevel, req.MaxWaitMillis = 1, int32(patience.Milliseconds())
+	req.IsolationLevel, req.MaxWaitMillis = 1, int32(testTimeout.Milliseconds())
 	correlation := c.send(12, req)
 	other.mustProduce(tp, 0, plain(1, stamp)) // the high watermark rises, the last stable offset does not
 	if p := other.committed(tp, 20); p.LastStableOffset != 20 || p.HighWatermark != 26 || len(p.RecordBatches) != 0 {
@@ -195,36 +193,36 @@ func TestE031_E039_read_committed_waits(t *testing.T) {
 	if _, err := c.conn.Read(make([]byte, 1)); err == nil {
 		t.Fatal("the fetch was answered while the transaction was open")
 	}
-	_ = c.conn.SetReadDeadline(time.Now().Add(patience))
+	_ = c.conn.SetReadDeadline(time.Now().Add(testTimeout))
 	began := time.Now()
 	other.mustEnd(tp, id, 0, false)
-	p := c.only(c.answer(12, req, correlation).(*kmsg.FetchResponse))
+	p := c.only(c.response(12, req, correlation).(*kmsg.FetchResponse))
 	if baseOffsets(t, p) != "[20 25 26]" || aborted(p) != fmt.Sprintf("[%d@20]", id) || p.LastStableOffset != 27 {
 		t.Errorf("answer: %s %s, last stable offset %d", baseOffsets(t, p), aborted(p), p.LastStableOffset)
 	}
-	if took := time.Since(began); took > patience/2 {
+	if took := time.Since(began); took > testTimeout/2 {
 		t.Errorf("after %v", took)
 	}
 }
 
-// TestB005_parked_fetch_names_aborted: a fetch that waits at the end of the log is answered with the records of an aborted
-// transaction and its name; one from an offset in a second segment names both that were aborted there, by first offset.
+// TestB005_parked_fetch_names_aborted: a waiting fetch lists the aborted transaction with its records, and a fetch in a
+// later segment lists that segment's aborted transactions by first offset.
 func TestB005_parked_fetch_names_aborted(t *testing.T) {
 	t.Parallel()
 	c, other := transactional(t), transactional(t)
-	tp, id := c.topic(1, calm, "segment.bytes=1048576"), c.producerID()
+	tp, id := c.topic(1, noTimeRoll, "segment.bytes=1048576"), c.producerID()
 	big := func(stamp int64) []byte { return sized(600_000, stamp) }
 	req := fetchRequest(at(tp, 0))
-	req.IsolationLevel, req.MaxWaitMillis = 1, int32(patience.Milliseconds())
+	req.IsolationLevel, req.MaxWaitMillis = 1, int32(testTimeout.Milliseconds())
 	correlation := c.send(12, req)
 	other.store(tp, txnBatch(id, 0, 0, 3), 0)
 	other.mustEnd(tp, id, 0, false)
-	p := c.only(c.answer(12, req, correlation).(*kmsg.FetchResponse))
+	p := c.only(c.response(12, req, correlation).(*kmsg.FetchResponse))
 	if baseOffsets(t, p) != "[0 3]" || aborted(p) != fmt.Sprintf("[%d@0]", id) {
 		t.Errorf("parked: %s %s", baseOffsets(t, p), aborted(p))
 	}
 	c.mustProduce(tp, 0, big(stamp))
-	c.mustProduce(tp, 0, big(stamp)) // 5: a segment of its own
+	c.mustProduce(tp, 0, big(stamp)) // offset 5 starts a new segment
 	one, two := c.producerID(), c.producerID()
 	c.store(tp, txnBatch(one, 0, 0, 1), 6)
 	c.store(tp, txnBatch(two, 0, 0, 1), 7)
@@ -236,14 +234,13 @@ func TestB005_parked_fetch_names_aborted(t *testing.T) {
 	}
 }
 
-// TestB129_all_producers_are_described: an idempotent producer, one whose transaction has ended and one whose transaction
-// is open are described, with what is known of each and -1 for what is not; a partition that is not there is 3; the same
-// after a kill and a restart.
+// TestB129_all_producers_are_described: DescribeProducers reports idempotent producers and those with completed or open
+// transactions, with -1 for unknown fields, before and after a kill. An unknown partition is rejected.
 func TestB129_all_producers_are_described(t *testing.T) {
 	t.Parallel()
 	n := start(t, verificationOff)
 	c := n.dial(t)
-	tp := c.topic(1, calm)
+	tp := c.topic(1, noTimeRoll)
 	c.mustProduce(tp, 0, idempotent(100, 3, 0, 5))
 	c.store(tp, txnBatch(101, 1, 0, 2), 5)
 	if code := c.endTxn(mark(101, 1, true, 9, tp, 0)); code != 0 {
@@ -259,7 +256,7 @@ func TestB129_all_producers_are_described(t *testing.T) {
 		return text
 	}
 	first := describe()
-	ended := c.producers(tp, 0)[0].ActiveProducers[1].LastTimestamp // the marker's time is the node's
+	ended := c.producers(tp, 0)[0].ActiveProducers[1].LastTimestamp // set by the broker's clock
 	want := fmt.Sprintf("(100 e3 seq 4 time 4 coordinator -1 from -1)(101 e1 seq 1 time %d coordinator 9 from -1)(102 e0 seq 1 time 1 coordinator -1 from 8)", ended-stamp)
 	if first != want {
 		t.Errorf("%s\nwant %s", first, want)
@@ -290,12 +287,12 @@ func TestB129_all_producers_are_described(t *testing.T) {
 	}
 }
 
-// TestB147_operator_aborts: an administrator ends a transaction that hangs: 0, and the last stable offset moves; with an
-// older epoch 47; in a partition without such a transaction 0; and the commit that its coordinator sends later adds no harm.
+// TestB147_operator_aborts: an administrator's abort marker ends a hanging transaction and advances the last stable
+// offset, unless its epoch is stale. A redundant abort or a later commit marker is harmless.
 func TestB147_operator_aborts(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	tp, id := c.topic(2, calm), c.producerID()
+	tp, id := c.topic(2, noTimeRoll), c.producerID()
 	c.store(tp, txnBatch(id, 2, 0, 3), 0)
 	found := c.producers(tp, 0)[0].ActiveProducers[0]
 	if found.ProducerID != id || found.ProducerEpoch != 2 || found.CurrentTxnStartOffset != 0 {
@@ -318,13 +315,12 @@ func TestB147_operator_aborts(t *testing.T) {
 	}
 }
 
-// TestWriteTxnMarkers_many: markers of several producers, for several topics and partitions, are answered by producer, topic
-// and partition: one error spoils no other, what is not here is 3, producers that cannot be are 42, two markers of one
-// producer have one answer, and a partition that is named twice gets one marker.
+// TestWriteTxnMarkers_many: results are grouped by producer, topic and partition, and unknown partitions and invalid
+// producers fail independently. Two markers of one producer share a result, and a duplicated partition gets one marker.
 func TestWriteTxnMarkers_many(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	a, b := c.topic(2, calm), c.topic(1, calm)
+	a, b := c.topic(2, noTimeRoll), c.topic(1, noTimeRoll)
 	one, two := c.producerID(), c.producerID()
 	c.store(a, txnBatch(one, 0, 0, 1), 0)
 	first := mark(one, 0, true, 0, a, 0, 7, 1, 0)
@@ -361,12 +357,12 @@ func TestWriteTxnMarkers_many(t *testing.T) {
 	}
 }
 
-// TestS018_marker_on_a_compressed_topic: a marker on a topic with a codec of its own is stored without one, with Kafka's
-// bytes; on a topic that takes the server's time it has that.
+// TestS018_marker_on_a_compressed_topic: markers are stored uncompressed, with Kafka's bytes, regardless of the topic's
+// codec, and honor LogAppendTime.
 func TestS018_marker_on_a_compressed_topic(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
-	for _, settings := range [][]string{{calm, "compression.type=gzip"}, {calm, "compression.type=zstd", "message.timestamp.type=LogAppendTime"}} {
+	for _, settings := range [][]string{{noTimeRoll, "compression.type=gzip"}, {noTimeRoll, "compression.type=zstd", "message.timestamp.type=LogAppendTime"}} {
 		tp, id := c.topic(1, settings...), c.producerID()
 		c.store(tp, txnBatch(id, 5, 0, 2), 0)
 		if code := c.endTxn(mark(id, 5, true, 3, tp, 0)); code != 0 {
@@ -393,20 +389,20 @@ func TestS018_marker_on_a_compressed_topic(t *testing.T) {
 	}
 }
 
-// TestTransactionalProduce_is_verified: as long as partitions are verified, a transactional batch is taken only when its
-// coordinator confirms it. Where that cannot be asked every version is told to try again (19), and where it knows no such
-// transactional id 49. Nothing is stored, and the
-// neighbours in the request are not touched. Without a transactional id it is 53, and two producers in one request are 49.
-// With verification switched off the producers up to version 11 are let in; later ones ask for their partition to be added.
+// TestTransactionalProduce_is_verified: a transactional batch is stored only after its coordinator verifies it, without
+// affecting other partitions in the request. An unavailable coordinator returns NOT_ENOUGH_REPLICAS, an unknown
+// transactional ID or two producers INVALID_PRODUCER_ID_MAPPING, and a missing ID
+// TRANSACTIONAL_ID_AUTHORIZATION_FAILED. Disabling verification affects only Produce up to v11; later versions must
+// still add the partition.
 func TestTransactionalProduce_is_verified(t *testing.T) {
 	t.Parallel()
 	c := start(t, "transaction.state.log.num.partitions=1").dial(t)
-	refusesUnverified(t, c, 19)
-	c.transactor() // now there is a coordinator, and it is loaded
-	refusesUnverified(t, c, 49)
+	rejectsUnverified(t, c, 19)
+	c.transactor() // load the coordinator
+	rejectsUnverified(t, c, 49)
 
 	open := transactional(t)
-	tp, id := open.topic(1, calm), open.producerID()
+	tp, id := open.topic(1, noTimeRoll), open.producerID()
 	if p := open.inTransaction(12, tp, txnBatch(id, 0, 0, 1)); p.ErrorCode != 19 {
 		t.Errorf("v12, not verified: error %d", p.ErrorCode)
 	}
@@ -416,8 +412,8 @@ func TestTransactionalProduce_is_verified(t *testing.T) {
 	}
 }
 
-func refusesUnverified(t *testing.T, c *client, want int16) {
-	tp, id := c.topic(2, calm), c.producerID()
+func rejectsUnverified(t *testing.T, c *client, want int16) {
+	tp, id := c.topic(2, noTimeRoll), c.producerID()
 	for version := int16(3); version <= 13; version++ {
 		from := tp
 		if version < 13 {

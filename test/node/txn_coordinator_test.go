@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// producer is a transactional producer, spoken for by hand.
+// producer is a transactional producer driven by raw requests.
 type producer struct {
 	c     *client
 	txn   string
@@ -16,12 +16,12 @@ type producer struct {
 	epoch int16
 }
 
-// transactor begins a transactional producer under a new transactional id.
+// transactor initializes a producer with a new transactional ID.
 func (c *client) transactor() *producer {
 	c.t.Helper()
 	p := &producer{c: c, txn: c.freshName()}
 	var last int16
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
 		find := kmsg.NewPtrFindCoordinatorRequest()
 		find.CoordinatorKey, find.CoordinatorType = p.txn, 1
 		if last = do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode; last != 0 {
@@ -35,7 +35,7 @@ func (c *client) transactor() *producer {
 	return nil
 }
 
-// init asks for a new epoch, as a producer that has none.
+// init sends InitProducerId without a current producer ID or epoch.
 func (p *producer) init(version int16, timeout int32) int16 {
 	p.c.t.Helper()
 	resp := p.c.initTxn(version, p.txn, timeout, -1, -1)
@@ -52,12 +52,12 @@ func (c *client) initTxn(version int16, id string, timeout int32, producerID int
 	return do[*kmsg.InitProducerIDResponse](c, version, req)
 }
 
-// until repeats a request while its answer is that the transaction before is not finished.
-func until(t testing.TB, ask func() int16) int16 {
+// until retries a request while it returns CONCURRENT_TRANSACTIONS.
+func until(t testing.TB, request func() int16) int16 {
 	t.Helper()
 	var code int16
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
-		if code = ask(); code != 51 {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
+		if code = request(); code != 51 {
 			return code
 		}
 	}
@@ -89,7 +89,7 @@ func (p *producer) send(version int16, tp topic, sequence int32, n int) int16 {
 	return do[*kmsg.ProduceResponse](p.c, version, req).Topics[0].Partitions[0].ErrorCode
 }
 
-// end ends the transaction, and takes on what the answer tells of the next.
+// end sends EndTxn and adopts the producer ID and epoch in the response.
 func (p *producer) end(version int16, commit bool) int16 {
 	p.c.t.Helper()
 	req := kmsg.NewPtrEndTxnRequest()
@@ -129,17 +129,17 @@ func (p *producer) offsets(version int16, by committer, tp topic, commits ...com
 	return codes
 }
 
-// fetchStable fetches the offset of partition 0 for a client that wants none of an open transaction.
+// fetchStable fetches the committed offset of partition 0 with RequireStable.
 func (c *client) fetchStable(group string, tp topic) storedOffset {
 	c.t.Helper()
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.RequireStable = true
-	asked := kmsg.NewOffsetFetchRequestGroup()
-	asked.Group = group
+	requested := kmsg.NewOffsetFetchRequestGroup()
+	requested.Group = group
 	one := kmsg.NewOffsetFetchRequestGroupTopic()
 	one.Topic, one.Partitions = tp.name, []int32{0}
-	asked.Topics = append(asked.Topics, one)
-	req.Groups = append(req.Groups, asked)
+	requested.Topics = append(requested.Topics, one)
+	req.Groups = append(req.Groups, requested)
 	resp := do[*kmsg.OffsetFetchResponse](c, 8, req).Groups[0]
 	if resp.ErrorCode != 0 {
 		return storedOffset{code: resp.ErrorCode}
@@ -148,11 +148,11 @@ func (c *client) fetchStable(group string, tp topic) storedOffset {
 	return storedOffset{p.ErrorCode, p.Offset, p.LeaderEpoch, deref(p.Metadata)}
 }
 
-// settled waits until no transaction holds an offset of the group, and returns what is committed.
+// settled waits for the group's offset to be stable and returns it.
 func (c *client) settled(group string, tp topic) int64 {
 	c.t.Helper()
 	var last storedOffset
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
 		if last = c.fetchStable(group, tp); last.code == 0 {
 			return last.offset
 		}
@@ -162,8 +162,8 @@ func (c *client) settled(group string, tp topic) int64 {
 }
 
 func TestT001_T002_init(t *testing.T) {
-	// Without a transactional id each InitProducerId gives another producer id at epoch 0; an empty id and half of a
-	// producer are 42, a timeout of 0 or above the largest 50.
+	// Without a transactional ID, InitProducerId returns a new producer ID at epoch 0. It rejects an empty
+	// transactional ID, a producer ID or epoch without the other, and an out-of-range timeout.
 	t.Parallel()
 	c := shared(t).dial(t)
 	if one, two := c.producerID(), c.producerID(); one == two {
@@ -188,8 +188,9 @@ func TestT001_T002_init(t *testing.T) {
 	}
 }
 
-func TestT014_partitions_refused_together(t *testing.T) {
-	// AddPartitionsToTxn with an unknown and an internal topic beside a good one: 3, 29 and 55 for the rest, and nothing is added.
+func TestT014_partitions_rejected_together(t *testing.T) {
+	// If AddPartitionsToTxn includes an unknown or internal topic, nothing is added and the valid partitions return
+	// OPERATION_NOT_ATTEMPTED.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, p := c.topic(1), c.transactor()
@@ -216,11 +217,11 @@ func TestT014_partitions_refused_together(t *testing.T) {
 }
 
 func TestT016_several_transactions(t *testing.T) {
-	// AddPartitionsToTxn 4 with a good transaction and a fenced one answers each by itself; VerifyOnly adds nothing.
+	// AddPartitionsToTxn v4 handles each transaction independently; VerifyOnly adds nothing.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, good, fenced := c.topic(2), c.transactor(), c.transactor()
-	ask := func(verify bool) string {
+	request := func(verify bool) string {
 		req := kmsg.NewPtrAddPartitionsToTxnRequest()
 		for _, p := range []*producer{good, fenced} {
 			one := kmsg.NewAddPartitionsToTxnRequestTransaction()
@@ -249,15 +250,15 @@ func TestT016_several_transactions(t *testing.T) {
 		verify bool
 		want   string
 	}{{true, "0: 120 120 90 90"}, {false, "0: 0 0 90 90"}, {true, "0: 0 0 90 90"}} {
-		if got := ask(step.verify); got != step.want {
+		if got := request(step.verify); got != step.want {
 			t.Errorf("verify %t: %s, want %s", step.verify, got, step.want)
 		}
 	}
 }
 
 func TestT019_first_version(t *testing.T) {
-	// transaction.version 1: partitions are added by the producer, and a batch for one that was not is refused: 120, and 48
-	// for older producers. The epoch stays; an end that is sent again is 0, the other one 48.
+	// With transaction.version 1, a batch for a partition that was not added returns TRANSACTION_ABORTABLE, or
+	// INVALID_TXN_STATE to older producers. EndTxn keeps the epoch and may be retried only with the same result.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, other, p := c.topic(1), c.topic(1), c.transactor()
@@ -286,15 +287,15 @@ func TestT019_first_version(t *testing.T) {
 	if p.epoch != epoch || c.stable(tp) != 5 || c.end(other) != 0 {
 		t.Errorf("epoch %d, stable %d, the other ends at %d", p.epoch, c.stable(tp), c.end(other))
 	}
-	// A batch after the end, without the partition in a new transaction: nothing is opened for ever.
+	// A late batch must not open a hanging transaction.
 	if code := p.send(11, tp, 4, 1); code != 120 || c.stable(tp) != 5 {
 		t.Errorf("after the end: error %d, stable %d", code, c.stable(tp))
 	}
 }
 
 func TestT024_T025_T026_sequences(t *testing.T) {
-	// transaction.version 2: the partition is added with the batch. A plain batch inside the transaction is 48; after its end
-	// the next epoch begins at sequence 0, and only there; a producer that is not known must begin at 0 too.
+	// With transaction.version 2, Produce adds the partition implicitly, and a non-transactional batch inside the
+	// transaction returns INVALID_TXN_STATE. New epochs and unknown producers must start at sequence 0.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, p := c.topic(1), c.transactor()
@@ -304,7 +305,7 @@ func TestT024_T025_T026_sequences(t *testing.T) {
 	if code := p.send(12, tp, 0, 2); code != 0 {
 		t.Fatalf("the first batch: error %d", code)
 	}
-	c.refused(11, tp, idempotent(p.id, p.epoch, 2, 1), 48)
+	c.rejected(11, tp, idempotent(p.id, p.epoch, 2, 1), 48)
 	first := p.epoch
 	p.mustEnd(5, true)
 	if p.epoch != first+1 {
@@ -328,8 +329,8 @@ func TestT024_T025_T026_sequences(t *testing.T) {
 }
 
 func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
-	// Offsets of a transaction are unstable for who requires stable ones, the old value for others, and stand with the commit
-	// or are dropped with the abort: with an offset commit that adds itself, and with one that is added.
+	// Pending transactional offsets are unstable with RequireStable and invisible without it, until the commit applies
+	// or the abort drops them. This holds with and without AddOffsetsToTxn.
 	t.Parallel()
 	c := shared(t).dial(t)
 	for _, version := range []int16{6, 3} {
@@ -381,8 +382,8 @@ func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
 }
 
 func TestT035_B149_later_commit_wins(t *testing.T) {
-	// Of a transaction's offset and a plain one, that wins whose record is later in the log, not the marker: at once, and
-	// after a kill.
+	// Between a transactional and a plain offset commit, the later record wins regardless of the marker's position,
+	// before and after a kill.
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -418,14 +419,14 @@ func TestT035_B149_later_commit_wins(t *testing.T) {
 }
 
 func TestT036_members_in_a_transaction(t *testing.T) {
-	// Offsets in a transaction, of a group with a member: without any identity 0, of another generation 22, of a fenced
-	// instance 82; an unknown group with a generation is 22, and 69 from version 6 on.
+	// TxnOffsetCommit accepts a request without member identity, and rejects a wrong generation or a fenced instance.
+	// With a generation, an unknown group returns ILLEGAL_GENERATION, or GROUP_ID_NOT_FOUND from v6 on.
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
 	tp, group, unknown, p := c.topic(1), c.groupID(), c.groupID(), c.transactor()
 	instance := "i"
-	joined := n.dial(t).join(5, wish{group: group, instance: &instance})
+	joined := n.dial(t).join(5, joinSpec{group: group, instance: &instance})
 	if joined.ErrorCode != 0 {
 		t.Fatalf("join: error %d", joined.ErrorCode)
 	}
@@ -469,8 +470,8 @@ func (c *client) describeTxn(id string) kmsg.DescribeTransactionsResponseTransac
 }
 
 func TestT038_T039_describe_and_list(t *testing.T) {
-	// Describing an unknown id is 105, an empty one 42; an open transaction is told in full. A list names the filters of
-	// states that do not exist, and then nothing; a bad pattern is 128.
+	// DescribeTransactions reports an open transaction and rejects unknown and empty IDs. ListTransactions reports
+	// unknown state filters and rejects an invalid pattern.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, p := c.topic(2), c.transactor()
@@ -520,13 +521,13 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	}
 }
 
-func TestB070_out_of_time(t *testing.T) {
-	// A transaction runs out of time: the broker aborts it by itself, and whatever its producer then does is refused as
-	// fenced, of old versions and new; InitProducerId works, and the next transaction commits.
+func TestB070_transaction_timeout(t *testing.T) {
+	// The broker aborts a transaction that times out and fences its producer in every version. After InitProducerId,
+	// the next transaction commits.
 	t.Parallel()
 	n := start(t, "transaction.abort.timed.out.transaction.cleanup.interval.ms=50")
 	c := n.dial(t)
-	tp := c.topic(1, calm)
+	tp := c.topic(1, noTimeRoll)
 	for _, version := range []int16{12, 11} {
 		for _, what := range []string{"produce", "add", "commit", "abort"} {
 			p := c.transactor()
@@ -539,7 +540,7 @@ func TestB070_out_of_time(t *testing.T) {
 			if code := p.send(version, tp, 0, 2); code != 0 {
 				t.Fatalf("produce: error %d", code)
 			}
-			for deadline := time.Now().Add(patience); c.describeTxn(p.txn).State != "CompleteAbort"; {
+			for deadline := time.Now().Add(testTimeout); c.describeTxn(p.txn).State != "CompleteAbort"; {
 				if time.Now().After(deadline) {
 					t.Fatalf("it is not aborted: %+v", c.describeTxn(p.txn))
 				}
@@ -583,7 +584,7 @@ func TestB070_out_of_time(t *testing.T) {
 	}
 }
 
-// What a node has of transactions is there after a kill: an open one goes on, one that was decided is finished.
+// After a kill, an open transaction continues and a prepared one is completed.
 func TestTransactionsAfterAKill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
@@ -601,10 +602,10 @@ func TestTransactionsAfterAKill(t *testing.T) {
 	c = n.dial(t)
 	c.led(tp, 1)
 	open.c, decided.c = c, c
-	again := func(ask func() int16) int16 {
+	again := func(request func() int16) int16 {
 		var code int16
-		for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
-			if code = ask(); code != 51 && code != 14 && code != 15 && code != 16 && code != 19 {
+		for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
+			if code = request(); code != 51 && code != 14 && code != 15 && code != 16 && code != 19 {
 				break
 			}
 		}
@@ -620,7 +621,7 @@ func TestTransactionsAfterAKill(t *testing.T) {
 		t.Errorf("the next of the other: error %d", code)
 	}
 	decided.mustEnd(5, false)
-	for deadline := time.Now().Add(patience); c.stable(tp) != c.end(tp); {
+	for deadline := time.Now().Add(testTimeout); c.stable(tp) != c.end(tp); {
 		if time.Now().After(deadline) {
 			t.Fatalf("stable %d, end %d", c.stable(tp), c.end(tp))
 		}
@@ -628,17 +629,18 @@ func TestTransactionsAfterAKill(t *testing.T) {
 }
 
 func TestT042_level_is_raised_under_an_open_transaction(t *testing.T) {
-	// transaction.version goes from 1 to 2 while a transaction is open: it ends in its own version, the next in version 2, and both are whole.
+	// A transaction that is open during an upgrade to transaction.version 2 completes under version 1, and the next
+	// uses version 2.
 	t.Parallel()
 	c := start(t).dial(t)
 	level := func(upgradeType int8, to int16) {
 		if resp := c.updateFeatures(1, false, upgradeType, map[string]int16{"transaction.version": to}); resp.ErrorCode != 0 {
 			t.Fatalf("to level %d: %+v", to, resp)
 		}
-		c.topic(1) // a broker that knows this topic knows the level
+		c.topic(1) // once this topic is visible, so is the feature level
 	}
 	level(2, 1)
-	tp, p := c.topic(1, calm), c.transactor()
+	tp, p := c.topic(1, noTimeRoll), c.transactor()
 	epoch, codes := p.epoch, append(p.add(3, tp, 0), p.send(11, tp, 0, 2))
 	level(1, 2)
 	codes = append(codes, p.send(11, tp, 2, 1), p.end(4, true))

@@ -2,5 +2,5 @@ package reference
 
 import "syscall"
 
-// ChildAttributes returns none: macOS cannot end a child process together with its parent.
+// ChildAttributes returns nil, because macOS has no parent-death signal.
 func ChildAttributes() *syscall.SysProcAttr { return nil }

@@ -2,5 +2,5 @@ package reference
 
 import "syscall"
 
-// ChildAttributes makes a child process end with the test that started it.
+// ChildAttributes returns attributes that kill a child process when its parent exits.
 func ChildAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

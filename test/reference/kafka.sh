@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs Apache Kafka, the release that pom.xml names, on a machine that has a JDK and Maven.
 #
-#   kafka.sh classpath                     prints the class path, resolving it first if it must
+#   kafka.sh classpath                     prints the class path, resolving it first if necessary
 #   kafka.sh version                       prints the release
 #   kafka.sh format DIR PORT CPORT [name=value ...]
 #                                          writes DIR/server.properties and formats DIR/data; the settings
@@ -36,8 +36,8 @@ need() {
 	command -v "$1" >/dev/null 2>&1 || die "$1 is not installed; $2"
 }
 
-# lib prints the folder with the jars. The folder's name holds the hash of pom.xml, so a changed pom
-# resolves anew, and it appears by one rename, so that a half-done resolve is never used.
+# lib prints the jar directory. Its name includes the hash of pom.xml, so a change triggers a new download.
+# It is renamed into place, so a partial download is never used.
 lib() {
 	local key dir tmp
 	need java "install a JDK, 17 or newer (Debian: apt-get install openjdk-17-jdk-headless)"
@@ -70,7 +70,7 @@ lib() {
 classpath() {
 	local jars
 	jars=$(lib) || exit 1
-	# Sorted and spelled out: a wildcard would be expanded in an order that the file system chooses.
+	# List the jars explicitly, because wildcard order depends on the file system.
 	printf '%s\n' "$jars"/*.jar | LC_ALL=C sort | paste -sd:
 }
 
@@ -103,7 +103,7 @@ cluster_id() {
 	echo "S$(head -c 16 /dev/urandom | base64 | tr '+/' '-_' | cut -c2-21)A"
 }
 
-# logged adds the log configuration at a level to java.
+# logged supplies java's logging options for a level.
 logged() {
 	echo "-Dlog4j2.configurationFile=file:$here/log4j2.properties -Dstele.reference.level=$1"
 }

@@ -1,6 +1,6 @@
-// Package reference runs Apache Kafka, the release that pom.xml names, as the judge of Stele: its server,
-// its clients and its tools, by way of kafka.sh. It needs a JDK and Maven, so only tests that stand behind
-// a build tag, and the recorder of the fixtures, import it.
+// Package reference runs Apache Kafka's server, clients and tools through kafka.sh, as an oracle for tests. pom.xml
+// selects the release. Running Kafka requires a JDK and Maven, so tests that do so must have a build tag. Start with
+// [NewNode] and [Run].
 package reference
 
 import (
@@ -66,7 +66,7 @@ func ClassPath(ctx context.Context) (string, error) {
 	return strings.TrimSpace(out), err
 }
 
-// ToolClass is the main class of a tool: a name without dots is looked up in Kafka's tools, as kafka.sh does.
+// ToolClass returns a tool's main class, resolving a name without dots as kafka.sh does.
 func ToolClass(name string) string {
 	const tools = "org.apache.kafka.tools."
 	switch {
@@ -118,8 +118,8 @@ func Compile(ctx context.Context, classPath, dir string, sources ...string) (str
 // portsTried counts the ports that FreePort has looked at.
 var portsTried atomic.Int64
 
-// FreePort returns a TCP port on 127.0.0.1 that nothing listened on a moment ago, and another each time. It is below those
-// that the kernel gives to outgoing connections, one of which could take the port of a node that is down or still starting.
+// FreePort returns a different unused TCP port on 127.0.0.1 on each call. The port is below the ephemeral range, so an
+// outgoing connection cannot take it while its node is down.
 func FreePort() (int, error) {
 	const first, count = 12000, 20000
 	for range count {
@@ -131,21 +131,20 @@ func FreePort() (int, error) {
 	return 0, errors.New("no port is free")
 }
 
-// Node is one Apache Kafka process, broker and controller in one. It is not safe for concurrent use.
+// Node is an Apache Kafka process in combined broker and controller mode. It is not safe for concurrent use.
 type Node struct {
 	Dir            string // server.properties, server.log and data/
 	Port           int    // clients
 	ControllerPort int    // controllers
 
-	FormatArgs []string // of StorageTool format, on top of cluster id and settings
+	FormatArgs []string // extra arguments for StorageTool format
 
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process has ended; err is set before
+	done chan struct{} // closed after the process exits and err is set
 	err  error
 }
 
-// NewNode formats a node in dir, on free ports, with settings of the form name=value on top of kafka.sh's.
-// The cluster id may be empty: then it is random.
+// NewNode calls Reserve and Format, and returns a node that is ready to start.
 func NewNode(ctx context.Context, dir, clusterID string, settings ...string) (*Node, error) {
 	n, err := Reserve(dir)
 	if err != nil {
@@ -154,7 +153,7 @@ func NewNode(ctx context.Context, dir, clusterID string, settings ...string) (*N
 	return n, n.Format(ctx, clusterID, settings...)
 }
 
-// Reserve is a node in dir on free ports, which Format makes ready to start.
+// Reserve allocates ports for a node in dir. Call Format before Start.
 func Reserve(dir string) (*Node, error) {
 	n := &Node{Dir: dir}
 	var err error
@@ -165,8 +164,8 @@ func Reserve(dir string) (*Node, error) {
 	return n, err
 }
 
-// Format writes the node's settings, name=value on top of kafka.sh's, and formats its directory. The cluster id may be
-// empty: then it is random.
+// Format writes the node's configuration and formats its directory. The name=value settings override kafka.sh's
+// defaults. An empty clusterID selects a random one.
 func (n *Node) Format(ctx context.Context, clusterID string, settings ...string) error {
 	script, err := Script()
 	if err != nil {
@@ -184,19 +183,19 @@ func (n *Node) Format(ctx context.Context, clusterID string, settings ...string)
 	return nil
 }
 
-// Addr is where clients connect.
+// Addr returns the address of the client listener.
 func (n *Node) Addr() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(n.Port)) }
 
-// ControllerAddr is where controllers and brokers connect.
+// ControllerAddr returns the address of the controller listener.
 func (n *Node) ControllerAddr() string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(n.ControllerPort))
 }
 
-// Data is the node's log directory.
+// Data returns the node's log directory.
 func (n *Node) Data() string { return filepath.Join(n.Dir, "data") }
 
-// Start starts the process and returns when Kafka says that it has started, which is after its broker
-// was unfenced. Its log goes to server.log.
+// Start starts the process and waits until Kafka logs that it has started, which follows unfencing. Output goes to
+// server.log.
 func (n *Node) Start(ctx context.Context) error {
 	script, err := Script()
 	if err != nil {
@@ -234,15 +233,15 @@ func (n *Node) Start(ctx context.Context) error {
 		}
 		select {
 		case <-done:
-			return fmt.Errorf("the reference ended before it had started: %v; see %s", n.err, logPath)
+			return fmt.Errorf("reference Kafka exited during startup: %v; see %s", n.err, logPath)
 		case <-ctx.Done():
-			return fmt.Errorf("the reference did not start: %w; see %s", ctx.Err(), logPath)
+			return fmt.Errorf("reference Kafka did not start: %w; see %s", ctx.Err(), logPath)
 		case <-tick.C:
 		}
 	}
 }
 
-// Pid is the process id, 0 when the node does not run.
+// Pid returns the process ID, or 0 if the node is not running.
 func (n *Node) Pid() int {
 	if n.cmd == nil {
 		return 0
@@ -250,8 +249,8 @@ func (n *Node) Pid() int {
 	return n.cmd.Process.Pid
 }
 
-// Stop ends the process cleanly and waits for it. A process that takes over a minute is killed, which is an
-// error. Stopping a node that does not run does nothing.
+// Stop shuts the node down cleanly, if it is running, and waits for it. After a minute it kills the process and returns
+// an error.
 func (n *Node) Stop() error {
 	if n.cmd == nil {
 		return nil
@@ -260,14 +259,14 @@ func (n *Node) Stop() error {
 	n.cmd = nil
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		<-n.done
-		return fmt.Errorf("the reference had ended by itself: %v", n.err)
+		return fmt.Errorf("reference Kafka exited unexpectedly: %v", n.err)
 	}
 	select {
 	case <-n.done:
 	case <-time.After(time.Minute):
 		_ = cmd.Process.Kill()
 		<-n.done
-		return errors.New("the reference did not stop within a minute and was killed")
+		return errors.New("reference Kafka did not stop within a minute and was killed")
 	}
 	// 143 is a JVM's exit status after it has run its shutdown hooks for TERM.
 	if exit := (*exec.ExitError)(nil); errors.As(n.err, &exit) && exit.ExitCode() == 143 {

@@ -10,8 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// exchange sends one request on a connection of its own and returns the answer's bytes after the length:
-// the correlation id (always 1) and all that follows.
+// exchange sends a request on a new connection and returns the response without its length prefix. The correlation ID
+// is always 1.
 func exchange(addr string, req kmsg.Request, version int16) ([]byte, error) {
 	c, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
@@ -35,18 +35,18 @@ func exchange(addr string, req kmsg.Request, version int16) ([]byte, error) {
 	return body, err
 }
 
-// decode reads an answer of exchange.
-func decode(req kmsg.Request, version int16, answer []byte) (kmsg.Response, error) {
+// decode parses a response returned by exchange.
+func decode(req kmsg.Request, version int16, response []byte) (kmsg.Response, error) {
 	req.SetVersion(version)
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
 	header := 4
-	// An ApiVersions answer has no tags in its header, at any version.
+	// The ApiVersions response header has no tagged fields in any version.
 	if req.IsFlexible() && req.Key() != 18 {
-		if answer[4] != 0 {
-			return nil, fmt.Errorf("tags in a response header: %x", answer[:16])
+		if response[4] != 0 {
+			return nil, fmt.Errorf("tags in a response header: %x", response[:16])
 		}
 		header = 5
 	}
-	return resp, resp.ReadFrom(answer[header:])
+	return resp, resp.ReadFrom(response[header:])
 }

@@ -54,8 +54,8 @@ func marshal(v any) ([]byte, error) {
 	return bytes.TrimRight(b.Bytes(), "\n"), nil
 }
 
-// plain turns a message into JSON values: fields in their order on the wire, in lower camel case; ids in
-// Kafka's base64; tags that the codec does not know as a list of key and bytes.
+// plain converts a message to JSON values, with lowerCamelCase fields in wire order, UUIDs in Kafka's base64, and
+// unknown tags as a list of keys and bytes.
 func plain(v reflect.Value) any {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
@@ -109,7 +109,7 @@ func plain(v reflect.Value) any {
 	}
 }
 
-// lowerCamel makes NodeID nodeId and ThrottleMillis throttleMillis.
+// lowerCamel converts NodeID to nodeId and ThrottleMillis to throttleMillis.
 func lowerCamel(name string) string {
 	name = strings.ReplaceAll(name, "ID", "Id")
 	r := []rune(name)
@@ -117,7 +117,7 @@ func lowerCamel(name string) string {
 	return string(r)
 }
 
-// pretty is the file form: indented, one newline at the end.
+// pretty returns indented JSON with a trailing newline.
 func pretty(v any) ([]byte, error) {
 	b, err := marshal(v)
 	if err != nil {

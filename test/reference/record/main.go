@@ -1,5 +1,5 @@
-// Record runs Apache Kafka and keeps what it answered and what it wrote, as fixtures for tests that need no
-// Java. Its one flag is the folder to fill; what was there before is replaced.
+// Record runs Apache Kafka and saves its responses and data files as fixtures for tests that run without Java. It
+// replaces the fixtures in the output directory.
 //
 //	go run ./test/reference/record -out test/reference/testdata/kafka-4.4.0
 package main
@@ -24,11 +24,11 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// clusterID is fixed so that a new recording differs from the last only where it must.
+// clusterID is fixed to minimize differences between recordings.
 const clusterID = "SteleReferenceCluster1"
 
 func main() {
-	out := flag.String("out", "", "folder to fill")
+	out := flag.String("out", "", "output directory")
 	flag.Parse()
 	if *out == "" || flag.NArg() > 0 {
 		flag.Usage()
@@ -58,7 +58,7 @@ func record(ctx context.Context, out string) error {
 	}
 	defer os.RemoveAll(temp)
 	if err := recordAPI(ctx, filepath.Join(temp, "api"), filepath.Join(out, "api")); err != nil {
-		return fmt.Errorf("answers: %w", err)
+		return fmt.Errorf("record responses: %w", err)
 	}
 	if err := recordData(ctx, filepath.Join(temp, "data"), out); err != nil {
 		return fmt.Errorf("data directory: %w", err)
@@ -66,7 +66,7 @@ func record(ctx context.Context, out string) error {
 	return nil
 }
 
-// write makes a file and the folders above it.
+// write creates a file and its parent directories.
 func write(path string, content []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
@@ -74,7 +74,7 @@ func write(path string, content []byte) error {
 	return os.WriteFile(path, content, 0o644)
 }
 
-// recordAPI asks a node whose settings are kafka.sh's alone, before and after its first topic.
+// recordAPI records the responses of a node with kafka.sh's defaults, before and after its first topic is created.
 func recordAPI(ctx context.Context, dir, out string) error {
 	node, err := reference.NewNode(ctx, dir, clusterID)
 	if err != nil {
@@ -101,13 +101,13 @@ func recordAPI(ctx context.Context, dir, out string) error {
 				return err
 			}
 		}
-		// A version that nobody has: the answer is in version 0 and holds the range that is known.
+		// An unsupported version gets a v0 response with the supported range.
 		r := apiVersions()
-		answer, err := exchange(l.addr, r, 99)
+		response, err := exchange(l.addr, r, 99)
 		if err != nil {
 			return err
 		}
-		if err := keepAnswer(out, "ApiVersions-"+l.name+"-v99", r, 0, answer); err != nil {
+		if err := keepResponse(out, "ApiVersions-"+l.name+"-v99", r, 0, response); err != nil {
 			return err
 		}
 		for name, change := range map[string]func(*kmsg.ApiVersionsRequest){
@@ -143,7 +143,7 @@ func recordAPI(ctx context.Context, dir, out string) error {
 		resource := kmsg.NewDescribeConfigsRequestResource()
 		resource.ResourceType, resource.ResourceName = c.kind, c.of
 		r.Resources = append(r.Resources, resource)
-		r.IncludeSynonyms = true // not the documentation: those are sentences of Kafka's
+		r.IncludeSynonyms = true // but no documentation, to avoid copying Kafka's text
 		if err := keepJSON(out, c.name, c.addr, r, 4); err != nil {
 			return err
 		}
@@ -195,24 +195,23 @@ func recordAPI(ctx context.Context, dir, out string) error {
 	return node.Stop()
 }
 
-// keep exchanges one request and keeps the answer as bytes and as JSON. The name of the files is the
-// request's, then name, then the version.
+// keep sends a request and saves the response as hex and JSON, in files named after the API, name and version.
 func keep(out, name, addr string, req kmsg.Request, version int16) error {
-	answer, err := exchange(addr, req, version)
+	response, err := exchange(addr, req, version)
 	if err != nil {
 		return err
 	}
-	return keepAnswer(out, fmt.Sprintf("%s-%s-v%d", kmsg.NameForKey(req.Key()), name, version), req, version, answer)
+	return keepResponse(out, fmt.Sprintf("%s-%s-v%d", kmsg.NameForKey(req.Key()), name, version), req, version, response)
 }
 
-func keepAnswer(out, file string, req kmsg.Request, version int16, answer []byte) error {
-	if err := write(filepath.Join(out, file+".hex"), []byte(hexLines(answer))); err != nil {
+func keepResponse(out, file string, req kmsg.Request, version int16, response []byte) error {
+	if err := write(filepath.Join(out, file+".hex"), []byte(hexLines(response))); err != nil {
 		return err
 	}
-	// Kafka answers a version that it does not have in version 0.
-	resp, err := decode(req, version, answer)
+	// Kafka responds to an unsupported version in v0.
+	resp, err := decode(req, version, response)
 	if err != nil {
-		if resp, err = decode(req, 0, answer); err != nil {
+		if resp, err = decode(req, 0, response); err != nil {
 			return fmt.Errorf("%s: %w", file, err)
 		}
 	}
@@ -223,7 +222,7 @@ func keepAnswer(out, file string, req kmsg.Request, version int16, answer []byte
 	return write(filepath.Join(out, file+".json"), text)
 }
 
-// keepJSON is keep without the bytes, for long answers.
+// keepJSON is like keep but saves only JSON, for large responses.
 func keepJSON(out, name, addr string, req kmsg.Request, version int16) error {
 	if err := keep(out, name, addr, req, version); err != nil {
 		return err
@@ -231,7 +230,7 @@ func keepJSON(out, name, addr string, req kmsg.Request, version int16) error {
 	return os.Remove(filepath.Join(out, fmt.Sprintf("%s-%s-v%d.hex", kmsg.NameForKey(req.Key()), name, version)))
 }
 
-// hexLines is 32 bytes a line.
+// hexLines formats b as hex, 32 bytes per line.
 func hexLines(b []byte) string {
 	var s strings.Builder
 	for len(b) > 0 {
@@ -295,8 +294,8 @@ func recordData(ctx context.Context, dir, out string) error {
 	return dump(ctx, filepath.Join(out, "datadir"), filepath.Join(out, "dump"))
 }
 
-// trimMetadataIndexes cuts the unused entries off the metadata log's indexes. Kafka does so on a clean stop for
-// every other log, but leaves these preallocated, at 10 MiB each; that alone is why the fixture does not.
+// trimMetadataIndexes truncates the metadata log's indexes after their last entries, to keep the fixture small. Unlike
+// other indexes, Kafka leaves them preallocated at 10 MiB after a clean shutdown.
 func trimMetadataIndexes(dir string) error {
 	for pattern, entry := range map[string]int{"*.index": 8, "*.timeindex": 12} {
 		files, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -317,7 +316,7 @@ func trimMetadataIndexes(dir string) error {
 	return nil
 }
 
-// waitCleaned returns when the cleaner has been over the first two segments of the compacted topic.
+// waitCleaned waits until the cleaner has compacted the first two segments of the compacted topic.
 func waitCleaned(ctx context.Context, node *reference.Node) error {
 	for {
 		text, err := os.ReadFile(filepath.Join(node.Data(), "cleaner-offset-checkpoint"))
@@ -326,13 +325,13 @@ func waitCleaned(ctx context.Context, node *reference.Node) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the cleaner did not come to offset 20 of compacted-0: %w", ctx.Err())
+			return fmt.Errorf("the cleaner did not reach offset 20 of compacted-0: %w", ctx.Err())
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
 
-// dump has Kafka's own tool say what each file of the directory holds.
+// dump saves the output of Kafka's DumpLogSegments for each file in the data directory.
 func dump(ctx context.Context, data, out string) error {
 	var files []string
 	err := filepath.WalkDir(data, func(path string, d fs.DirEntry, err error) error {
@@ -373,7 +372,7 @@ func dump(ctx context.Context, data, out string) error {
 			if _, ok := err.(*exec.Error); ok {
 				return err
 			}
-			// What the tool could not read is said in the recording.
+			// Include the tool's error in the recording.
 			text += "\n" + err.Error() + "\n"
 		}
 		if err := write(filepath.Join(out, f+".txt"), []byte(text)); err != nil {

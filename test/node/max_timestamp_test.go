@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// TestE071_largest_timestamp_under_a_rolling_writer: sixteen clients ask for the largest timestamp over and over while
-// segments roll and timestamps go up and down: the answers never fall, and no produce fails. Two seconds; E071_SECONDS=60
-// gives it the minute that the case asks for.
+// TestE071_largest_timestamp_under_a_rolling_writer: concurrent max timestamp lookups never decrease and no produce
+// fails while segments roll with unordered timestamps. It runs for two seconds; set E071_SECONDS=60 for the full case.
 func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
@@ -27,8 +26,8 @@ func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
 	const first = 1749554797191
 	writer.mustProduce(tp, 0, sized(100_000, first))
 	until := time.Now().Add(length)
-	lasts := func(c *client) { // a connection has patience for less
-		if err := c.conn.SetDeadline(until.Add(patience)); err != nil {
+	lasts := func(c *client) { // extend the connection's deadline
+		if err := c.conn.SetDeadline(until.Add(testTimeout)); err != nil {
 			t.Fatal(err)
 		}
 	}

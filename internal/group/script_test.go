@@ -12,11 +12,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// converse runs one conversation of testdata: each line of input is a step, the output is what the shard
-// wrote (|) and answered (<-), with the virtual time in milliseconds.
+// runScript runs a script from testdata: each line of input is a step, the output is what the shard
+// wrote (|) and the responses (<-), with the virtual time in milliseconds.
 //
 //	config max=N delay=MS retention=MS check=MS
-//	at MS                                   let time pass
+//	at MS                                   advance virtual time
 //	join NAME [id= instance= v= session= rebalance= type= protocols=a:meta,b:meta g=]
 //	sync NAME id= gen= [instance= assign=ID:bytes,ID:bytes protocol= type= (null: none) v=]
 //	heartbeat NAME id= gen= [instance=]
@@ -25,10 +25,10 @@ import (
 //	txn-commit NAME producer= TOPIC-P=OFFSET...; end-txn producer= commit|abort
 //	fetch NAME [stable] [TOPIC-P...] [tid=]; delete-offsets NAME TOPIC-P...; delete NAME; topic-deleted TOPIC [tid=]
 //	describe; list [states= types=]
-//	hold, release, fail ERROR               the high watermark stays, goes on, or all above it is lost
+//	hold, release, fail ERROR               hold or advance the high watermark, or revert to it
 //	topics, hb, resolve, ...                 of consumer groups, see stepConsumer
-//	resign, load                            the partition's leader goes and comes back
-func converse(t *testing.T, name string) {
+//	resign, load                            lose and regain partition leadership
+func runScript(t *testing.T, name string) {
 	t.Helper()
 	t.Parallel()
 	rig := newRig(Config{})
@@ -103,7 +103,7 @@ func (st step) id() (id [16]byte) {
 
 var stepErrors = map[string]error{"NOT_AVAILABLE": ErrCoordinatorNotAvailable, "NOT_COORDINATOR": ErrNotCoordinator}
 
-// step does one step; a rig is returned when the conversation goes on with another.
+// step runs one script step. It returns a new rig if the step replaces the current one.
 func (r *rig) step(st step) (*rig, error) {
 	group := st.str("g", "g")
 	name := ""
@@ -195,7 +195,7 @@ func (r *rig) step(st step) (*rig, error) {
 			r.apply(r.s.FetchStable(r.handle(name), req))
 			break
 		}
-		r.answer(r.handle(name), r.s.FetchCommitted(req))
+		r.respond(r.handle(name), r.s.FetchCommitted(req))
 	case "delete-offsets":
 		req := &kmsg.OffsetDeleteRequest{Group: group}
 		for _, t := range st.topics() {
@@ -238,7 +238,7 @@ func (r *rig) step(st step) (*rig, error) {
 	case "resign":
 		for _, w := range r.waiting {
 			for _, reply := range w.replies {
-				r.answer(reply.To, reply.Response.Failed(ErrNotCoordinator))
+				r.respond(reply.To, reply.Response.Failed(ErrNotCoordinator))
 			}
 		}
 		r.waiting = nil
@@ -254,7 +254,7 @@ func (r *rig) step(st step) (*rig, error) {
 	return nil, nil
 }
 
-// topics reads the words of the form TOPIC-P or TOPIC-P=OFFSET.
+// topics parses arguments of the form TOPIC-P or TOPIC-P=OFFSET.
 func (st step) topics() []kmsg.OffsetCommitRequestTopic {
 	var topics []kmsg.OffsetCommitRequestTopic
 	metadata := st.str("metadata", "")
