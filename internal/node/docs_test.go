@@ -26,7 +26,7 @@ var update = flag.Bool("update", false, "regenerate the generated pages of docs/
 func TestDocs(t *testing.T) {
 	t.Parallel()
 	for name, page := range map[string]string{"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(), "metrics.md": metricsPage()} {
-		path := filepath.Join("..", "..", "docs", name)
+		path := filepath.Join("..", "..", "docs", "reference", name)
 		if *update {
 			if err := os.WriteFile(path, []byte(page), 0o644); err != nil {
 				t.Fatal(err)

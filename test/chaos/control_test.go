@@ -28,7 +28,7 @@ func (c *cluster) wipe(i int) {
 // runbook is the commands of the first code block below a heading of docs/operating.md, with words put in the place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "operating.md"))
+	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "how-to", "deploy.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
