@@ -16,69 +16,69 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// AppendOrigin says who appends.
+// AppendOrigin identifies the source of an append, which determines how it is validated.
 type AppendOrigin uint8
 
-// The origins of an append.
+// Append origins.
 const (
-	// OriginClient batches are held to every rule of a produce.
+	// OriginClient batches get full Produce validation.
 	OriginClient AppendOrigin = iota
-	// OriginCoordinator batches are the broker's own: records of internal topics, transaction markers.
+	// OriginCoordinator batches are written by the broker: internal topic records and transaction markers.
 	OriginCoordinator
-	// OriginQuorum batches are stored as they are, offsets and epochs included; they must continue the log.
+	// OriginQuorum batches keep their offsets and epochs, and must start at the log end offset.
 	OriginQuorum
 )
 
-// AppendOptions say how to append as a leader. The zero value is a client's produce of the newest version.
+// AppendOptions configures a leader append. The zero value describes a client's Produce at the latest version.
 type AppendOptions struct {
 	Origin AppendOrigin
-	// RequestVersion is the Produce request's version; 0: not to be checked.
+	// RequestVersion is the Produce request version. 0 skips version checks.
 	RequestVersion int16
 	// CheckEndOffset makes the append fail with *UnexpectedOffsetError unless the end offset is ExpectedEndOffset.
 	CheckEndOffset    bool
 	ExpectedEndOffset int64
-	// Guard is what GuardTxn gave for a transactional batch of a client, and the transaction coordinator has confirmed since.
+	// Guard is the result of GuardTxn, passed back after the coordinator has verified the transaction.
 	Guard TxnGuard
-	// TxnVerified says that a transactional batch of a client needs no guard: whoever appends answers for its transaction.
+	// TxnVerified skips the guard check; the caller guarantees that the transaction is ongoing.
 	TxnVerified bool
-	// TxnV2 marks a marker or batch of transaction.version 2; a batch with a guard has it from there.
+	// TxnV2 marks a batch or marker that uses transaction.version 2. A Guard carries this flag too.
 	TxnV2 bool
-	// Alone says that there is no other replica: the high watermark goes to the end offset with the append.
+	// Alone is set if there is no other replica, so the append also advances the high watermark.
 	Alone bool
-	// Deferred leaves a flush that flush.messages asks for to the background, where one flush serves all that have come in
-	// the meantime: nothing of the batch may be acknowledged before View.AckEnd has passed it. Options.OnFlushed tells.
+	// Deferred runs a flush required by flush.messages in the background, as a group commit. The caller must not
+	// acknowledge the batch until View.AckEnd has passed it; see Options.OnFlushed.
 	Deferred bool
 }
 
-// AppendInfo says what an append did.
+// AppendInfo is the result of an append.
 type AppendInfo struct {
-	// BaseOffset and LastOffset are the first and last offset given. When nothing was stored (all batches of a
-	// follower's fetch were of a newer epoch) LastOffset is BaseOffset-1.
+	// BaseOffset and LastOffset are the inclusive range of appended offsets. LastOffset is BaseOffset-1 if a follower
+	// appended nothing because all fetched batches had a newer leader epoch.
 	BaseOffset, LastOffset int64
-	// LogAppendTime in ms, -1 on a CreateTime topic.
+	// LogAppendTime is in Unix milliseconds, or -1 for a CreateTime topic.
 	LogAppendTime  int64
 	LogStartOffset int64
-	// Duplicate says that the batch had been stored before: the offsets are the old ones.
+	// Duplicate is set if the batch is a retry. The offsets are those of the original append.
 	Duplicate bool
 	// MaxTimestamp is the largest timestamp, -1 when no record has one.
 	MaxTimestamp int64
-	// Bytes that were stored.
+	// Bytes is the number of bytes appended.
 	Bytes int
-	// Rebuilt says that the batch was compressed anew.
+	// Rebuilt is set if the batch was re-encoded or recompressed.
 	Rebuilt bool
-	// SyncedEpochs says that the append waited for the epoch checkpoint, as the first of a leader epoch does.
+	// SyncedEpochs is set if the append first had to sync the leader epoch checkpoint.
 	SyncedEpochs bool
-	// Replicated says that the high watermark has passed the batch: AppendOptions.Alone.
+	// Replicated is set if the high watermark has already passed the batch; see AppendOptions.Alone.
 	Replicated bool
-	// Held says that the batch, or the one that it repeats, waits for a flush: AppendOptions.Deferred.
+	// Held is set if the batch, or the original of a duplicate, awaits a flush; see AppendOptions.Deferred.
 	Held bool
-	// Throttle is how long the writer should wait before it writes again, since the disk is nearly full.
+	// Throttle is the delay to impose on the producer because the disk is nearly full.
 	Throttle time.Duration
 }
 
-// batchInfo is what an append needs to remember of a batch.
+// batchInfo caches the header fields of a batch during an append.
 type batchInfo struct {
-	at, size     int // where it is in the bytes of the append
+	at, size     int // byte range in the appended buffer
 	base, last   int64
 	epoch        int32
 	maxTimestamp int64
@@ -89,14 +89,14 @@ func describeBatch(b record.Batch, at int) batchInfo {
 		maxTimestamp: b.MaxTimestamp()}
 }
 
-// AppendAsLeader checks one batch, gives it the next offsets and the leader epoch, and stores it. records may be
-// changed in place, and is not kept.
+// AppendAsLeader validates one batch, assigns its offsets and leader epoch, and appends it. It may modify records in
+// place and does not retain it.
 //
-// Errors: record's own; *UnexpectedEpochError when leaderEpoch is older than the log's latest; those of the
-// producer state; *RecordListTooLargeError; *StorageError, *CorruptError. After any error nothing of the batch is
-// stored or ever will be seen, and its offsets are given to the next one.
+// It returns validation errors from packages record and producer, ErrTooManyProducers, *RecordListTooLargeError,
+// *StorageError, *CorruptError, or *UnexpectedEpochError if leaderEpoch is older than the log's latest. After an error
+// the batch never becomes visible and its offsets are reused.
 //
-// Batches of OriginQuorum go the follower's way: several at once, stored as they are.
+// With OriginQuorum, records may hold several batches, which are stored unchanged.
 func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions) (AppendInfo, error) {
 	if o.Origin == OriginQuorum {
 		return l.appendAsIs(records, math.MaxInt32, &o)
@@ -216,18 +216,17 @@ func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*produ
 	return nil, l.producers.CheckMarker(m, o.TxnV2)
 }
 
-// AppendAsFollower stores batches as the leader sent them, offsets and epochs included, up to the first whose
-// leader epoch is above maxEpoch; a batch cut short at the end is ignored. Offsets must not lie below the end
-// offset, nor epochs below the latest.
+// AppendAsFollower appends fetched batches unchanged. It stops before the first batch with a leader epoch above
+// maxEpoch and ignores a trailing partial batch. Offsets and epochs must not go backwards.
 //
-// Errors: record's *CorruptError for damaged batches, *UnexpectedOffsetError, *UnexpectedEpochError, and nothing
-// is stored; *StorageError, *CorruptError, and the log ends with a whole batch, perhaps not the last one given.
+// After *record.CorruptError, *UnexpectedOffsetError or *UnexpectedEpochError nothing was appended. After *StorageError
+// or *CorruptError a prefix of the batches may have been.
 func (l *Log) AppendAsFollower(records []byte, maxEpoch int32) (AppendInfo, error) {
 	return l.appendAsIs(records, maxEpoch, &AppendOptions{})
 }
 
-// AppendAsFollowerDeferred is AppendAsFollower, except that a flush that flush.messages asks for is left to the background:
-// until it is done View.AckEnd is below the end.
+// AppendAsFollowerDeferred is like AppendAsFollower, but runs a flush required by flush.messages in the background.
+// View.AckEnd trails the log end offset until the flush completes.
 func (l *Log) AppendAsFollowerDeferred(records []byte, maxEpoch int32) (AppendInfo, error) {
 	return l.appendAsIs(records, maxEpoch, &AppendOptions{Deferred: true})
 }
@@ -281,7 +280,7 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 	return info, nil
 }
 
-// followerMayAppend fills l.batches with the batches to store. contiguous allows no gaps between them.
+// followerMayAppend validates offsets and epochs and fills l.batches. If contiguous is set, it rejects offset gaps.
 func (l *Log) followerMayAppend(records []byte, maxEpoch int32, contiguous bool) error {
 	l.batches = l.batches[:0]
 	expected, at := l.leo, 0
@@ -310,10 +309,8 @@ func (l *Log) followerMayAppend(records []byte, maxEpoch int32, contiguous bool)
 	return nil
 }
 
-// store writes batches that may be appended: epochs first, then run by run, one run per segment. Then it flushes
-// if that is due, or has it done in the background, and publishes, with the high watermark at the end if the log is alone
-// and nothing is to be waited for. mu is held. A panic where it is not expected leaves nobody knowing what the log holds:
-// it ends the log, until it is opened anew.
+// store persists new leader epochs, writes validated batches with one write per segment, flushes if required, and
+// publishes a new view. A panic leaves the state unknown, so it fails the log. The caller holds mu.
 func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -365,9 +362,8 @@ func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err
 	return nil
 }
 
-// nextBase is the base of a segment that begins with batch b: the end offset, also when b lies above it, so that a
-// segment always ends where the next one begins unless compaction took its end. Recovery can then tell when the end
-// of a segment is missing.
+// nextBase returns the base offset of a new segment for b. It uses the log end offset even if b starts later, so that
+// uncompacted segments are contiguous and recovery can detect a lost segment tail.
 func (l *Log) nextBase(b *batchInfo) int64 {
 	if b.last-l.leo > math.MaxInt32 {
 		return b.base
@@ -375,12 +371,12 @@ func (l *Log) nextBase(b *batchInfo) int64 {
 	return l.leo
 }
 
-// afterFailure publishes the whole batches of earlier runs, which stay, and passes the error on. Epochs of batches
-// that are not in the log go; the checkpoint may keep them until the next append.
+// afterFailure publishes the batches written before an append failed, drops the epochs of the others from the cache,
+// and returns err. The epoch checkpoint is corrected by the next append.
 func (l *Log) afterFailure(published int64, err error) error {
 	if c := l.epochs.TruncateFromEnd(l.leo + 1); !c.Equal(l.epochs) {
 		l.epochs, l.epochsStale = c, true
-		published = -1 // a roll has shown them
+		published = -1 // a roll may have published the dropped epochs
 	}
 	if l.leo != published {
 		l.publish()
@@ -388,7 +384,7 @@ func (l *Log) afterFailure(published int64, err error) error {
 	return err
 }
 
-// indexRoomFor says whether n more index entries are sure to fit.
+// indexHasSpace reports whether n more entries fit in the active segment's indexes.
 func (l *Log) indexRoomFor(n int) bool {
 	c := l.config.Load()
 	return len(l.active.offsets.Entries)+n < c.maxOffsetEntries() && len(l.active.times.Entries)+n < c.maxTimeEntries()
@@ -398,8 +394,8 @@ func (l *Log) pendingIndex() int {
 	return len(l.active.offsets.Entries) - max(l.activeMeta.offsetsWritten, 0)
 }
 
-// assignEpochs makes sure that the checkpoint has the epochs of the batches before a byte of them is written. On
-// failure the cache is as it was.
+// assignEpochs checkpoints the batches' leader epochs before the batches are written. On failure the epoch cache is
+// unchanged.
 func (l *Log) assignEpochs(batches []batchInfo) error {
 	before := l.epochs
 	for i := range batches {
@@ -415,14 +411,14 @@ func (l *Log) assignEpochs(batches []batchInfo) error {
 		}
 	}
 	if err := l.persistEpochs(); err != nil {
-		l.epochs, l.epochsStale = before, true // the file may hold either
+		l.epochs, l.epochsStale = before, true // the file may hold the old or the new epochs
 		return l.diskError("write "+epoch.CheckpointName, err)
 	}
 	return nil
 }
 
-// diskError is what becomes of an error of the disk that left everything as it was: a full disk may be tried
-// again, anything else takes the directory offline.
+// diskError classifies an I/O error that left the log unchanged. Running out of disk space or file descriptors is
+// retriable; any other error takes the log directory offline.
 func (l *Log) diskError(op string, err error) error {
 	var se *StorageError
 	if errors.As(err, &se) && (!se.Offline || l.failed != nil) {
@@ -434,10 +430,10 @@ func (l *Log) diskError(op string, err error) error {
 	return l.offline(op, err)
 }
 
-// IsFull says whether an error is that the disk has no room: that passes, and takes nothing offline.
+// IsFull reports whether err is ENOSPC or EDQUOT. These are transient and do not take a directory offline.
 func IsFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
-// mustRoll says whether the batch needs a new segment, when the last one would have size bytes before it.
+// mustRoll reports whether b needs a new segment, given an active segment of size bytes.
 func (l *Log) mustRoll(b *batchInfo, size int64, notEmpty bool) bool {
 	base := l.list.last().base
 	if b.last-base > math.MaxInt32 {
@@ -456,9 +452,8 @@ func (l *Log) mustRoll(b *batchInfo, size int64, notEmpty bool) bool {
 	return l.tooOld(b, c)
 }
 
-// tooOld compares the batch with the first one of the segment. A first timestamp of 0
-// tells nothing: the metadata log begins with a batch that has it by convention, and
-// would otherwise roll at its second.
+// tooOld reports whether segment.ms has elapsed between the segment's first batch and b. A first timestamp of 0 is
+// treated as missing, because the metadata log starts with one by convention.
 func (l *Log) tooOld(b *batchInfo, c *Config) bool {
 	limit := c.segmentMs() - l.activeMeta.jitterMs
 	if first := l.activeMeta.firstTimestamp; first > 0 {
@@ -467,7 +462,7 @@ func (l *Log) tooOld(b *batchInfo, c *Config) bool {
 	return l.active.size > 0 && l.now().UnixMilli()-l.activeMeta.created.UnixMilli() > limit
 }
 
-// roll seals the last segment and begins a new one at base.
+// roll seals the active segment and starts a new one at base.
 func (l *Log) roll(base int64) error {
 	vfs.Failpoint("log-roll")
 	old := l.list.last()
@@ -479,8 +474,8 @@ func (l *Log) roll(base int64) error {
 		return err
 	}
 	if l.recoveryPoint.Load() >= base {
-		// All batches are synced already, so once there is another segment recovery will not look at this one again: its
-		// indexes must be synced before.
+		// The segment is below the recovery point, so recovery will skip it once a newer segment exists. Sync its
+		// indexes first.
 		if err := l.syncIndexes(l.o.Dir, old.base); err != nil {
 			return l.offline("roll", err)
 		}
@@ -493,7 +488,7 @@ func (l *Log) roll(base int64) error {
 		return err
 	}
 	if err := l.writeSnapshot(base, false); err != nil {
-		l.o.Logger.Warn("producer snapshot not written", "topic", l.o.Topic, "partition", l.o.Partition, "offset", base, "cause", err)
+		l.o.Logger.Warn("failed to write producer snapshot", "topic", l.o.Topic, "partition", l.o.Partition, "offset", base, "cause", err)
 	}
 	old.sealed = sealed
 	l.setSegments(append(slices.Clip(l.list.segs), next))
@@ -513,7 +508,7 @@ func (l *Log) roll(base int64) error {
 	return nil
 }
 
-// setSegments replaces the segment list; publish comes next.
+// setSegments replaces the segment list. The caller must then call publish.
 func (l *Log) setSegments(segs []*segment) {
 	old := l.list
 	for _, s := range segs {
@@ -531,8 +526,8 @@ func (l *Log) setSegments(segs []*segment) {
 	}
 }
 
-// writeRun writes batches that all go to the last segment, whole or not at all. What the segment will be is
-// computed before the bytes are written, and takes effect after.
+// writeRun appends batches to the active segment atomically: the new segment state is computed first and installed only
+// after the write succeeds.
 func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	seg, pos := l.list.last(), l.active.size
 	written, committing := false, false
@@ -582,22 +577,21 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	return nil
 }
 
-// takeBack cuts the file back to pos after a write that failed, durably: the dead bytes must never come back at
-// offsets that are then given to other records.
+// rollBack truncates the file to pos after a failed write and syncs it, so that a crash cannot resurrect the bytes at
+// offsets that have been reused.
 func (l *Log) takeBack(seg *segment, pos int64, cause error) error {
 	if err := seg.file.Truncate(pos); err != nil {
-		return l.offline("take back an append", errors.Join(err, cause))
+		return l.offline("roll back append", errors.Join(err, cause))
 	}
 	if err := seg.file.Sync(); err != nil {
-		return l.offline("take back an append", errors.Join(err, cause))
+		return l.offline("roll back append", errors.Join(err, cause))
 	}
 	l.activeMeta.allocated = false
 	l.event(Event{Kind: EventAppendTakenBack, From: l.leo, To: l.leo, Cause: cause.Error()})
 	return l.refused("append", cause)
 }
 
-// afterPanic treats a panic during an append as a failed write. If it struck when the state was already changing,
-// that cannot be trusted any more: the bytes go, and the log with them until it is opened anew.
+// afterPanic rolls back an append that panicked. If the in-memory state was partly updated, it also fails the log.
 func (l *Log) afterPanic(cause error, written, committing bool, seg *segment, pos int64) error {
 	if !written {
 		return l.corrupt(l.leo, cause)

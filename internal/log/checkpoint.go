@@ -21,11 +21,9 @@ const (
 	CleanerCheckpoint       = "cleaner-offset-checkpoint"
 )
 
-// errCheckpoint says that a checkpoint file cannot be understood.
-var errCheckpoint = errors.New("checkpoint is damaged")
+var errCheckpoint = errors.New("checkpoint file is corrupt")
 
-// formatCheckpoint is the content of a checkpoint file: version 0, the number of entries, then one
-// "topic partition offset" per line, sorted.
+// formatCheckpoint encodes a checkpoint file: version 0, the entry count, then sorted "topic partition offset" lines.
 func formatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
 	b := append(strconv.AppendInt([]byte("0\n"), int64(len(m)), 10), '\n')
 	for _, tp := range slices.SortedFunc(maps.Keys(m), kafka.TopicPartition.Compare) {
@@ -39,7 +37,7 @@ func formatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
 	return b
 }
 
-// parseCheckpoint reads a checkpoint file; nothing, or the version alone, is an empty map.
+// parseCheckpoint decodes a checkpoint file. An empty or version-only file yields an empty map.
 func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	m := map[kafka.TopicPartition]int64{}
 	if len(data) == 0 {
@@ -54,12 +52,12 @@ func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	}
 	count, err := strconv.Atoi(string(bytes.TrimSpace(lines[1])))
 	if err != nil || count != len(lines)-2 {
-		return nil, fmt.Errorf("%w: %.20q entries announced, %d lines follow", errCheckpoint, lines[1], len(lines)-2)
+		return nil, fmt.Errorf("%w: entry count is %.20q, but %d lines follow", errCheckpoint, lines[1], len(lines)-2)
 	}
 	for i, line := range lines[2:] {
 		f := bytes.Fields(line)
 		if len(f) != 3 {
-			return nil, fmt.Errorf("%w: line %d has %d words", errCheckpoint, i+3, len(f))
+			return nil, fmt.Errorf("%w: line %d has %d fields, want 3", errCheckpoint, i+3, len(f))
 		}
 		p, err1 := strconv.ParseInt(string(f[1]), 10, 32)
 		o, err2 := strconv.ParseInt(string(f[2]), 10, 64)
@@ -71,8 +69,8 @@ func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	return m, nil
 }
 
-// readCheckpoint reads a checkpoint file. A missing one is empty; one that cannot be understood is renamed and
-// reported, and empty too: each of them can be done without.
+// readCheckpoint reads a checkpoint file. A missing file counts as empty. So does a corrupt one, which is reported and
+// renamed.
 func readCheckpoint(fsys vfs.FS, path string, now time.Time, report func(error)) (map[kafka.TopicPartition]int64, error) {
 	data, err := vfs.ReadFile(fsys, path)
 	if isNotExist(err) {

@@ -16,43 +16,42 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// errCleanAborted says that the log changed under the cleaner (truncated, deleted, no longer compacted): nothing was
-// changed, and it may be tried again.
+// errCleanAborted means that the log was truncated, deleted or reconfigured during cleaning. The pass can be retried.
 var errCleanAborted = errors.New("cleaning aborted")
 
-// cleanOptions are what one pass needs to know.
+// cleanOptions configures one compaction pass.
 type cleanOptions struct {
 	now       time.Time
 	mapBytes  int64
 	mapLoad   float64
-	throttle  func(bytes int) error // told of bytes read and written; it waits, and its error ends the pass
+	throttle  func(bytes int) error // blocks to limit I/O; an error ends the pass
 	cancelled <-chan struct{}
 }
 
-// CleanResult says what a pass did.
+// CleanResult summarizes a compaction pass.
 type CleanResult struct {
-	From, To      int64 // the offsets that were dirty before
+	From, To      int64 // dirty offset range that was cleaned
 	BytesBefore   int64
 	BytesAfter    int64
 	Keys          int
-	MapFull       bool // the pass ended early, for want of log.cleaner.dedupe.buffer.size
+	MapFull       bool // the pass ended early at log.cleaner.dedupe.buffer.size
 	RecordsBefore int64
 	RecordsAfter  int64
 }
 
-// uncleanableError says that the cleaner cannot read what is in the log.
+// uncleanableError reports corrupt data found by the cleaner.
 type uncleanableError struct {
-	Offset int64 // where, or the next one before
+	Offset int64 // at or before the corruption
 	Err    error
 }
 
 func (e *uncleanableError) Error() string { return fmt.Sprintf("at offset %d: %v", e.Offset, e.Err) }
 func (e *uncleanableError) Unwrap() error { return e.Err }
 
-// cleaning is one pass over one log.
+// cleaning is the state of one compaction pass over one log.
 type cleaning struct {
 	l           *Log
-	dir         string // the log's directory as it was; a deleted log's is renamed
+	dir         string // captured at the start, since deletion renames the directory
 	o           cleanOptions
 	view        *View
 	truncations int
@@ -61,8 +60,8 @@ type cleaning struct {
 	result      CleanResult
 }
 
-// clean removes superseded records from [start, dirt.Uncleanable). Readers, appends and everything else go on
-// meanwhile. Errors: errCleanAborted; *uncleanableError; *StorageError, when the disk refused.
+// clean removes superseded records below d.Uncleanable, concurrently with reads and appends. It returns
+// errCleanAborted, *uncleanableError or *StorageError.
 func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
 	l.mu.Lock()
 	truncations, dir := l.truncations, l.o.Dir
@@ -99,11 +98,11 @@ func (c *cleaning) run() (CleanResult, error) {
 	}
 	l.cleanedTo.Store(end)
 	l.event(Event{Kind: EventCleaned, From: c.result.From, To: end, Bytes: c.result.BytesBefore - c.result.BytesAfter,
-		Cause: fmt.Sprintf("%d bytes became %d, %d records %d", c.result.BytesBefore, c.result.BytesAfter, c.result.RecordsBefore, c.result.RecordsAfter)})
+		Cause: fmt.Sprintf("compacted from %d to %d bytes and from %d to %d records", c.result.BytesBefore, c.result.BytesAfter, c.result.RecordsBefore, c.result.RecordsAfter)})
 	return c.result, nil
 }
 
-// unchanged says whether the pass may go on. mu is held.
+// unchanged returns errCleanAborted if the log was closed, failed, truncated or reconfigured. The caller holds Log.mu.
 func (c *cleaning) unchanged() error {
 	l := c.l
 	if err := l.usable(); err != nil || l.truncations != c.truncations || !l.config.Load().Cleanup.Compacts() {
@@ -112,7 +111,7 @@ func (c *cleaning) unchanged() error {
 	return nil
 }
 
-// checked is unchanged from outside, with the throttle.
+// checked throttles the pass and returns errCleanAborted if it must stop. It acquires Log.mu.
 func (c *cleaning) checked(bytes int) error {
 	select {
 	case <-c.o.cancelled:
@@ -127,7 +126,7 @@ func (c *cleaning) checked(bytes int) error {
 	return c.unchanged()
 }
 
-// index fills keys from what is dirty. end is the offset up to which that was possible.
+// index builds the offset map from the dirty range and returns the offset at which it stopped.
 func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 	txns := transactionsOf(c.view, c.dirt.FirstDirty)
 	segs := c.view.list.segs
@@ -172,7 +171,7 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 	return c.dirt.Uncleanable, nil
 }
 
-// indexBatch notes the keys of b from offset from on.
+// indexBatch adds the keys of b at or above offset from to the offset map.
 func indexBatch(keys *offsetMap, b record.Batch, from int64) (full bool, err error) {
 	for r, err := range b.Keys() {
 		if err != nil {
@@ -188,7 +187,7 @@ func indexBatch(keys *offsetMap, b record.Batch, from int64) (full bool, err err
 // errMapFull ends the scan that fills the map.
 var errMapFull = errors.New("offset map is full")
 
-// scan calls fn for each batch of segment i from position pos on, until it fails.
+// scan calls fn for each batch of segment i from byte position pos, stopping at the first error.
 func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 	seg := c.view.list.segs[i]
 	s := &batchScanner{file: seg.file, end: c.view.state(i).size, pos: pos}
@@ -217,17 +216,17 @@ func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 	}
 }
 
-// readError takes the log's directory offline: an error of the disk says nothing about the bytes.
+// readError takes the log directory offline after an I/O error.
 func (c *cleaning) readError(at int64, err error) error {
 	c.l.mu.Lock()
 	defer c.l.mu.Unlock()
 	if c.l.usable() != nil {
-		return errCleanAborted // the file was closed under us
+		return errCleanAborted // the log was closed concurrently
 	}
 	return c.l.offline(fmt.Sprintf("read at offset %d", at), err)
 }
 
-// groups are the runs of segments below end that fit into one new segment each, by index.
+// groups yields index ranges [from, to) of the segments below end. Each range fits in one new segment.
 func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool) {
 	segs := c.view.list.segs
 	n := 0
@@ -263,7 +262,7 @@ func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool)
 	}
 }
 
-// cleanGroup writes what is left of the segments [group[0], group[1]) to new ones and puts those in their place.
+// cleanGroup compacts the segments [group[0], group[1]) into new segments and swaps them in.
 func (c *cleaning) cleanGroup(group [2]int) error {
 	old := c.view.list.segs[group[0]:group[1]]
 	c.filter.producers = c.l.lastOfProducers()
@@ -292,7 +291,7 @@ func (c *cleaning) cleanGroup(group [2]int) error {
 	}
 	info, err := c.l.o.FS.Stat(filepath.Join(c.dir, logName(old[len(old)-1].base)))
 	if err != nil {
-		return errCleanAborted // it was deleted meanwhile
+		return errCleanAborted // the segment was deleted concurrently
 	}
 	if err := w.finish(info.ModTime()); err != nil {
 		return c.writeError(err)
@@ -306,8 +305,8 @@ func (c *cleaning) cleanGroup(group [2]int) error {
 	return nil
 }
 
-// writeError is the error of output that could not be written. A full disk stops this pass only; any other error of
-// the disk takes the directory offline.
+// writeError handles a failure to write cleaned segments. A full disk only stops the pass; any other error takes the
+// directory offline.
 func (c *cleaning) writeError(err error) error {
 	if IsFull(err) {
 		return &StorageError{Dir: c.l.logDir, Op: "clean " + c.l.tp().String(), Err: err}
@@ -320,12 +319,12 @@ func (c *cleaning) writeError(err error) error {
 	return c.l.offline("clean", err)
 }
 
-// dropCleaned removes output that is not finished.
+// dropCleaned removes the .cleaned files of an aborted pass.
 func (l *Log) dropCleaned() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failed != nil || l.closed {
-		return // the next start does so
+		return // they are removed at the next startup
 	}
 	names, err := fileNames(l.o.FS, l.o.Dir)
 	if err != nil {
@@ -338,7 +337,7 @@ func (l *Log) dropCleaned() {
 	}
 }
 
-// cleanedWriter writes new segments, which have the suffix .cleaned until they take the place of others.
+// cleanedWriter writes new segments, which have the suffix .cleaned until they are swapped in.
 type cleanedWriter struct {
 	l     *Log
 	dir   string
@@ -347,8 +346,8 @@ type cleanedWriter struct {
 	state segmentState
 	since int64 // bytes since the last index entry
 	buf   []byte
-	at    int64 // where buf begins in the file
-	limit int64 // of a segment's bytes
+	at    int64 // file position of buf
+	limit int64 // maximum segment size in bytes
 }
 
 const cleanedBufSize = 256 << 10
@@ -370,7 +369,7 @@ func (w *cleanedWriter) next(base int64) error {
 	return nil
 }
 
-// add appends one batch. What would outgrow a segment, since it was compressed anew, goes to another one.
+// add appends one batch. It starts another segment on overflow, which recompression can cause.
 func (w *cleanedWriter) add(b record.Batch, entry index.TxnEntry, indexed bool) error {
 	if w.state.size+int64(len(b)) > w.limit || b.LastOffset()-w.cur.base > math.MaxInt32 {
 		if err := w.next(b.BaseOffset()); err != nil {
@@ -449,8 +448,8 @@ func (w *cleanedWriter) endSegment() error {
 	return nil
 }
 
-// finish ends the last segment. The files are as old as the newest that they were made of, which is what retention goes
-// by where records have no timestamps.
+// finish completes the last segment. The output inherits the modification time of the newest input segment, which
+// retention uses for records without timestamps.
 func (w *cleanedWriter) finish(modified time.Time) error {
 	if err := w.endSegment(); err != nil {
 		return err
@@ -463,7 +462,7 @@ func (w *cleanedWriter) finish(modified time.Time) error {
 	return nil
 }
 
-// close lets go of segments that were not taken over.
+// close releases the segments that were not swapped in.
 func (w *cleanedWriter) close() {
 	for _, s := range append(slices.Clip(w.done), w.cur) {
 		if s != nil && s.refs.Load() == 0 {
@@ -473,14 +472,13 @@ func (w *cleanedWriter) close() {
 	}
 }
 
-// cleanedFiles are the names a segment may have files of.
+// cleanedFiles returns the names of a segment's index and log files.
 func cleanedFiles(base int64) []string {
 	return []string{indexName(base), timeName(base), txnName(base), logName(base)}
 }
 
-// swap puts the finished segments of w in the place of old. A crash at any step leaves the old ones, or enough for the
-// next start to finish the swap: first the new files get the suffix .swap, the last one last; that they all have it,
-// durably, decides; then the old ones go; then the new ones take their names.
+// swap replaces old with the segments of w in three crash-safe steps: rename .cleaned to .swap, retire the old files,
+// drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap.
 func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	l := c.l
 	l.mu.Lock()
@@ -490,7 +488,7 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	}
 	at := slices.Index(l.list.segs, old[0])
 	if at < 0 || at+len(old) >= len(l.list.segs) || !slices.Equal(l.list.segs[at:at+len(old)], old) {
-		return errCleanAborted // the oldest have been deleted meanwhile
+		return errCleanAborted // retention deleted a segment concurrently
 	}
 	vfs.Failpoint("cleaned-written")
 	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {
@@ -516,11 +514,12 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	return nil
 }
 
-// renameCleaned gives the files of segments another suffix, newest segment first.
+// renameCleaned changes the suffix of the segments' files, newest segment first.
 func (l *Log) renameCleaned(segs []*segment, from, to string) error {
-	// Not every file system keeps what happens in a directory in order. On the way in nothing is decided as long as a .cleaned file
-	// of the oldest segment is there: it must be there before the first rename, and its last name not go before the others have
-	// theirs. On the way out what still has .swap replaces all that lies among it: it must be the oldest, without a gap.
+	// File systems may reorder directory operations, so sync between the critical ones. The oldest segment's .cleaned
+	// file marks the swap as uncommitted: it must be durable before the first rename and be renamed last. When dropping
+	// .swap, the remaining .swap files must be a contiguous prefix, because startup deletes all other files in their
+	// offset range.
 	several, in := len(segs) > 1, from == cleanedSuffix
 	if several && in {
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
@@ -543,8 +542,8 @@ func (l *Log) renameCleaned(segs []*segment, from, to string) error {
 	return l.o.FS.SyncDir(l.o.Dir)
 }
 
-// retireReplaced renames the files of segments that others have taken the place of. The producer snapshot of the first
-// stays: it still begins a segment.
+// retireReplaced schedules replaced segments for deletion. It keeps the first one's producer snapshot, whose offset is
+// still a segment base.
 func (l *Log) retireReplaced(old []*segment) error {
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for i, s := range old {

@@ -9,20 +9,19 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// transactions follows the transactions of a part of the log, from first to last batch, by what is known of the
-// aborted ones.
+// transactions tracks transaction state while the cleaner scans batches in offset order.
 type transactions struct {
-	aborted   []index.TxnEntry // that have not been reached, by first offset
+	aborted   []index.TxnEntry // not yet reached, sorted by first offset
 	open      map[int64]*abortedTxn
-	committed map[int64]bool // producers with data of a transaction that was not aborted, since their last marker
+	committed map[int64]bool // producers with non-aborted data since their last marker
 }
 
 type abortedTxn struct {
 	entry index.TxnEntry
-	seen  bool // a batch of it is still there, maybe without records
+	seen  bool // a batch of the transaction remains, possibly empty
 }
 
-// transactionsOf knows the aborted transactions of the view that end at or after offset from.
+// transactionsOf returns a tracker for the aborted transactions that end at or after from.
 func transactionsOf(v *View, from int64) *transactions {
 	t := &transactions{open: map[int64]*abortedTxn{}, committed: map[int64]bool{}}
 	for i := range v.list.segs {
@@ -45,7 +44,7 @@ func (t *transactions) reach(offset int64) {
 	}
 }
 
-// data takes note of a data batch and says whether it belongs to an aborted transaction.
+// data records a data batch and reports whether its transaction was aborted.
 func (t *transactions) data(b record.Batch) (aborted bool) {
 	t.reach(b.LastOffset())
 	if !b.IsTransactional() {
@@ -59,12 +58,12 @@ func (t *transactions) data(b record.Batch) (aborted bool) {
 	return false
 }
 
-// marker takes note of a control batch. empty says that nothing of its transaction is left, so that it may go; entry is
-// what a marker of an aborted transaction of which something is left needs in the index.
+// marker records a control batch. empty means that no data of its transaction remains, so the marker may be removed. If
+// indexed is set, entry belongs in the new transaction index.
 func (t *transactions) marker(b record.Batch) (empty bool, entry index.TxnEntry, indexed bool, err error) {
 	t.reach(b.LastOffset())
 	if b.Count() == 0 {
-		return true, index.TxnEntry{}, false, nil // emptied before
+		return true, index.TxnEntry{}, false, nil // emptied by an earlier pass
 	}
 	m, ok, err := record.ParseEndTxnMarker(b)
 	if err != nil || !ok {
@@ -83,9 +82,9 @@ func (t *transactions) marker(b record.Batch) (empty bool, entry index.TxnEntry,
 	return false, txn.entry, true, nil
 }
 
-// lastOfProducer is the newest that the log remembers of a producer.
+// lastOfProducer identifies a producer's most recent batch.
 type lastOfProducer struct {
-	offset  int64 // of its last data batch's end
+	offset  int64 // last offset of the last data batch
 	hasData bool
 	epoch   int16
 }
@@ -104,21 +103,21 @@ func (l *Log) lastOfProducers() map[int64]lastOfProducer {
 	return out
 }
 
-// filter decides what is left of each batch.
+// filter decides which records of each batch survive compaction.
 type filter struct {
 	keys        *offsetMap
 	txns        *transactions
 	producers   map[int64]lastOfProducer
 	nowMs       int64
 	retentionMs int64 // delete.retention.ms
-	uncleanable int64 // where the part that is cleaned ends
+	uncleanable int64 // first uncleanable offset
 
-	keep  []bool // per record of a batch; reused
-	built []byte // where batches are rebuilt; reused
+	keep  []bool // scratch: whether to keep each record
+	built []byte // scratch buffer for rebuilt batches
 }
 
-// of says what is to be in the log in place of b: b itself, another batch, which is valid until the next call, or nothing (nil). indexed: the batch is the
-// marker of an aborted transaction, and entry goes into the transaction index.
+// apply returns the replacement for b: b itself, a rebuilt batch that is valid until the next call, or nil to drop it.
+// If indexed is set, b is an abort marker and entry belongs in the transaction index.
 func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
 	if b.IsControl() {
 		empty, entry, indexed, err := f.txns.marker(b)
@@ -141,7 +140,7 @@ func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, ind
 		return f.emptied(b), entry, false, nil
 	}
 	if b.BaseOffset() > f.keys.latest {
-		return b, entry, false, nil // nothing is known of its keys yet
+		return b, entry, false, nil // beyond the offset map
 	}
 	kept, tombstones, err := f.decide(b)
 	switch {
@@ -152,7 +151,7 @@ func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, ind
 	}
 	horizon, set := b.DeleteHorizon()
 	switch {
-	case tombstones && !set && b.LastOffset() <= f.keys.latest: // the horizon is set once, for all in the batch
+	case tombstones && !set && b.LastOffset() <= f.keys.latest: // set the delete horizon once (KIP-534)
 		out, err = f.rebuild(b, f.keep, new(f.nowMs+saturate.Millis(f.retentionMs).Milliseconds()))
 	case kept == int(b.Count()):
 		out = b
@@ -164,8 +163,8 @@ func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, ind
 	return out, entry, false, err
 }
 
-// emptied is what is left of a batch without records: its header, when that is all that remembers its producer's last
-// sequence number, or where the cleaned part ends.
+// emptied handles a batch with no surviving records. It returns an empty batch if the header is needed to preserve a
+// producer's last sequence or the last cleaned offset, and nil otherwise.
 func (f *filter) emptied(b record.Batch) record.Batch {
 	if b.NextOffset() == f.uncleanable || f.lastOfItsProducer(b) {
 		if b.Count() == 0 {
@@ -209,7 +208,8 @@ func (f *filter) decide(b record.Batch) (kept int, tombstones bool, err error) {
 	return kept, tombstones, nil
 }
 
-// rebuild is b with the records that keep names (nil: all), at the same offsets. It is valid until the next one.
+// rebuild returns b with only the records selected by keep (all if nil), at their original offsets. The result is valid
+// until the next call.
 func (f *filter) rebuild(b record.Batch, keep []bool, horizon *int64) (record.Batch, error) {
 	if room := record.HeaderSize + b.Length(); cap(f.built) < room {
 		f.built = make([]byte, 0, max(room, cleanedBufSize))

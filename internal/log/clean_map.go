@@ -6,22 +6,21 @@ import (
 	"math/bits"
 )
 
-// offsetMapEntrySize is what one key takes in an offset map: half of its hash, and an offset.
+// offsetMapEntrySize is the bytes per key: a 128-bit hash and an offset.
 const offsetMapEntrySize = 24
 
-// offsetMap holds the largest offset of each key in the part of a log that is cleaned. Keys are told apart by 128 bits
-// of their SHA-256: that two of them share those is not going to happen, and nobody can make it happen. It grows with its keys,
-// since a small one is found in the processor's cache. It belongs to one goroutine.
+// offsetMap maps each key in the dirty range to its latest offset. Keys are identified by 128 bits of their SHA-256, so
+// collisions are impractical. The table grows on demand to stay cache-friendly. It is not safe for concurrent use.
 type offsetMap struct {
 	slots []offsetSlot
-	most  int64 // slots, at the end of all growth
+	most  int64 // maximum number of slots
 	size  int
-	limit int // of size
+	limit int // maximum number of keys
 	load  float64
-	// latest is the largest offset that was looked at, -1 none: nothing is known of records above it.
+	// latest is the highest offset covered by the map, or -1.
 	latest int64
-	// superseded has a bit for each offset from from on: set, once a larger one of its key was noted. So what was looked at
-	// once need not be looked up again. nil where offsets are so far apart that it would take too much.
+	// superseded is a bitmap, indexed by offset minus from, of records whose key occurs again later. It avoids hashing
+	// keys twice. It is nil if the offset range is too large.
 	superseded []uint64
 	from       int64
 }
@@ -32,21 +31,21 @@ type offsetSlot struct {
 }
 
 const (
-	// supersededPart of a map's bytes is what its bits for offsets may take besides.
+	// supersededPart limits the bitmap to 1/supersededPart of the map's size.
 	supersededPart = 16
 	firstSlots     = 1 << 12
-	// growth is how much larger a map gets at a time; the last step may be larger, so that what is left behind is an eighth of it.
+	// growth is the resize factor. The last step may be larger, so that the old table is at most 1/8 of the final one.
 	growth = 4
 )
 
-// newOffsetMap makes a map for the keys of the offsets [from, to) that takes at most maxBytes, of which a part of load is used,
-// a sixteenth more, and an eighth while it grows.
+// newOffsetMap returns a map for the offsets [from, to) with the given load factor. It uses at most maxBytes, plus 1/16
+// for the bitmap and 1/8 while resizing.
 func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
 	expected := to - from
 	most := max(maxBytes/offsetMapEntrySize, 1)
 	n := min(most, int64(float64(expected)/load)+1)
 	limit := max(int64(float64(n)*load), 1)
-	n = max(n, limit+1) // one slot stays free, else a search would never end
+	n = max(n, limit+1) // keep one slot free so that probing terminates
 	m := &offsetMap{most: n, limit: int(limit), load: load, latest: -1, from: from}
 	m.slots = make([]offsetSlot, m.nextSize(0))
 	if expected > 0 && expected/8 <= maxBytes/supersededPart {
@@ -55,7 +54,7 @@ func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
 	return m
 }
 
-// nextSize is how many slots follow on now.
+// nextSize returns the slot count after the next resize.
 func (m *offsetMap) nextSize(now int64) int64 {
 	next := max(now*growth, firstSlots)
 	if next*8 > m.most {
@@ -64,7 +63,7 @@ func (m *offsetMap) nextSize(now int64) int64 {
 	return next
 }
 
-// room makes room for one more key.
+// grow resizes the table if one more key would exceed the load factor.
 func (m *offsetMap) room() {
 	now := int64(len(m.slots))
 	if now == m.most || float64(m.size) < float64(now)*min(m.load, 0.7) {
@@ -84,7 +83,7 @@ func hashKey(key []byte) [2]uint64 {
 	return [2]uint64{binary.LittleEndian.Uint64(sum[:]), binary.LittleEndian.Uint64(sum[8:])}
 }
 
-// find is the slot of a hash, or the free one where it would be.
+// find returns the slot of h, or the free slot in which to insert it.
 func (m *offsetMap) find(h [2]uint64) *offsetSlot {
 	for i, _ := bits.Mul64(h[0], uint64(len(m.slots))); ; {
 		s := &m.slots[i]
@@ -97,7 +96,7 @@ func (m *offsetMap) find(h [2]uint64) *offsetSlot {
 	}
 }
 
-// put notes a key's offset, which is above all before it. False: the map is full, and nothing was noted.
+// put records a key's offset and returns false if the map is full. Offsets must increase across calls.
 func (m *offsetMap) put(key []byte, offset int64) bool {
 	if m.size >= m.limit {
 		return false
@@ -116,7 +115,7 @@ func (m *offsetMap) put(key []byte, offset int64) bool {
 	return true
 }
 
-// newer says whether the map knows a larger offset of the key than offset.
+// newer reports whether key occurs at a higher offset.
 func (m *offsetMap) newer(key []byte, offset int64) bool {
 	if at := offset - m.from; m.superseded != nil && at >= 0 && offset <= m.latest {
 		return m.superseded[at/64]&(1<<(at%64)) != 0

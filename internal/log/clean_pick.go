@@ -6,17 +6,16 @@ import (
 	"time"
 )
 
-// Dirtiness says what the cleaner would find in a log.
+// Dirtiness describes how much of a log needs compaction.
 type Dirtiness struct {
-	// FirstDirty is the first offset that was not cleaned yet; Uncleanable the base of the first segment that must stay
-	// as it is.
+	// FirstDirty is the first uncleaned offset. Uncleanable is the base of the first segment that must not be cleaned.
 	FirstDirty, Uncleanable int64
 	CleanBytes, DirtyBytes  int64
-	// Overdue: a record is longer uncleaned than max.compaction.lag.ms permits.
+	// Overdue is set if a dirty record is older than max.compaction.lag.ms.
 	Overdue bool
 }
 
-// Ratio is the dirty part of what could be cleaned, 0 to 1.
+// Ratio returns the dirty fraction of the cleanable bytes, from 0 to 1.
 func (d Dirtiness) Ratio() float64 {
 	if d.CleanBytes+d.DirtyBytes == 0 {
 		return 0
@@ -24,13 +23,13 @@ func (d Dirtiness) Ratio() float64 {
 	return float64(d.DirtyBytes) / float64(d.CleanBytes+d.DirtyBytes)
 }
 
-// Cleanable says whether there is enough to clean for min.cleanable.dirty.ratio, or too long ago that it came.
+// Cleanable reports whether the log exceeds minRatio (min.cleanable.dirty.ratio) or is overdue.
 func (d Dirtiness) Cleanable(minRatio float64) bool {
 	return d.DirtyBytes > 0 && (d.Ratio() > minRatio || d.Overdue)
 }
 
-// Dirtiness looks how much there is to clean at time now. reset says that the cleaner's checkpoint lies outside the log
-// and counts as absent.
+// Dirtiness computes the log's cleanable range. reset is set if the cleaner checkpoint was ignored because it is beyond
+// the log end offset.
 func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 	v := l.View()
 	defer v.Release()
@@ -74,7 +73,7 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 	return d, reset, err
 }
 
-// overdue says whether one of the sealed segments from index from on begins with a batch from before a time.
+// overdue reports whether a sealed segment at index from or later starts with a batch older than before (Unix ms).
 func overdue(v *View, from int, before int64) (bool, error) {
 	for i := from; i < len(v.list.segs)-1; i++ {
 		first, err := firstTimestamp(v.list.segs[i].file, v.state(i).size)
@@ -88,14 +87,14 @@ func overdue(v *View, from int, before int64) (bool, error) {
 	return false, nil
 }
 
-// largestOfSegment is the largest record timestamp of segment i, or the time its file was last changed.
+// segmentMaxTimestamp returns the max timestamp of segment i, or its modification time if it has none.
 func (l *Log) largestOfSegment(v *View, i int) int64 {
 	if t := v.state(i).largest.timestamp; t >= 0 {
 		return t
 	}
 	info, err := l.o.FS.Stat(filepath.Join(l.Dir(), logName(v.list.segs[i].base)))
 	if err != nil {
-		return l.now().UnixMilli() // young: not knowing cleans nothing
+		return l.now().UnixMilli() // treat as new, so that it is not cleaned
 	}
 	return info.ModTime().UnixMilli()
 }

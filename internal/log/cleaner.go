@@ -11,55 +11,54 @@ import (
 	"github.com/stelelog/stele/internal/quota"
 )
 
-// CleanerOptions say how compaction runs, under Kafka's names (log.cleaner.*).
+// CleanerOptions holds the log.cleaner.* settings.
 type CleanerOptions struct {
 	Threads           int           // log.cleaner.threads
-	DedupeBufferBytes int64         // log.cleaner.dedupe.buffer.size, of all threads together
+	DedupeBufferBytes int64         // log.cleaner.dedupe.buffer.size, shared by all threads
 	LoadFactor        float64       // log.cleaner.io.buffer.load.factor
 	MaxBytesPerSecond float64       // log.cleaner.io.max.bytes.per.second, read and written; 0: no limit
 	Backoff           time.Duration // log.cleaner.backoff.ms
 }
 
-// DefaultCleanerOptions are Kafka's.
+// DefaultCleanerOptions returns Kafka's defaults.
 func DefaultCleanerOptions() CleanerOptions {
 	return CleanerOptions{Threads: 1, DedupeBufferBytes: 128 << 20, LoadFactor: 0.9, Backoff: 15 * time.Second}
 }
 
-// CleanerStats are the cleaner's numbers since it was made.
+// CleanerStats holds the cleaner's statistics since startup.
 type CleanerStats struct {
 	Passes                  int64
-	BytesRead, BytesWritten int64 // of segments, before and after
+	BytesRead, BytesWritten int64 // segment sizes before and after cleaning
 	LastPass                time.Duration
-	MaxDirtyRatio           float64 // of the logs looked at last
+	MaxDirtyRatio           float64 // as of the last scan for work
 	UncleanableBytes        int64
 	Uncleanable             map[kafka.TopicPartition]Uncleanable
-	LastTime                time.Time // when the last pass ended, zero before
+	LastTime                time.Time // end of the last pass; zero if none
 }
 
-// Uncleanable says why a log is not compacted any more. It is tried again by the next process.
+// Uncleanable describes why compaction of a log has stopped. It is retried after a restart.
 type Uncleanable struct {
 	Dir    string
 	Offset int64
 	Cause  string
 }
 
-// Cleaner compacts the logs of all directories whose cleanup.policy says so, the dirtiest first. Its methods may be
-// called concurrently.
+// Cleaner compacts logs with cleanup.policy=compact, dirtiest first. It is safe for concurrent use.
 type Cleaner struct {
 	dirs  *Dirs
 	now   func() time.Time
-	sleep func(context.Context, time.Duration) error // seam for tests
+	sleep func(context.Context, time.Duration) error // replaced in tests
 
 	mu          sync.Mutex
 	o           CleanerOptions
 	busy        map[*Log]bool
 	uncleanable map[*Log]Uncleanable
 	stats       CleanerStats
-	allowance   quota.Bucket  // of bytes read and written
-	changed     chan struct{} // holds one when the options have changed
+	allowance   quota.Bucket  // limits bytes read and written
+	changed     chan struct{} // signals an options change
 }
 
-// NewCleaner makes a cleaner; Run or CleanOne does the work.
+// NewCleaner returns an idle cleaner. Call Run or CleanOne to compact.
 func NewCleaner(dirs *Dirs, o CleanerOptions) *Cleaner {
 	return &Cleaner{dirs: dirs, now: dirs.o.Now, sleep: sleepFor, o: o, busy: map[*Log]bool{}, uncleanable: map[*Log]Uncleanable{}, changed: make(chan struct{}, 1)}
 }
@@ -96,7 +95,7 @@ func (c *Cleaner) options() CleanerOptions {
 	return c.o
 }
 
-// Run cleans until ctx is done, and returns when nothing is under way any more.
+// Run compacts logs until ctx is done, then waits for the cleaner threads to exit.
 func (c *Cleaner) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		var threads sync.WaitGroup
@@ -113,7 +112,7 @@ func (c *Cleaner) Run(ctx context.Context) {
 	}
 }
 
-// thread cleans one log after another, and rests when there is nothing to do, or what there is cannot be done now.
+// thread cleans logs in a loop and backs off when idle or after an error.
 func (c *Cleaner) thread(ctx context.Context) {
 	for ctx.Err() == nil {
 		if cleaned, _ := c.CleanOne(ctx); cleaned {
@@ -125,7 +124,7 @@ func (c *Cleaner) thread(ctx context.Context) {
 	}
 }
 
-// Stats are the numbers as of now.
+// Stats returns a snapshot of the statistics.
 func (c *Cleaner) Stats() CleanerStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,7 +137,7 @@ func (c *Cleaner) Stats() CleanerStats {
 	return s
 }
 
-// CleanOne looks for the log that needs it most and cleans it. cleaned is false when there was none, or it could not be.
+// CleanOne compacts the dirtiest eligible log and reports whether a pass completed.
 func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 	now := c.now()
 	l, d := c.choose(now)
@@ -151,8 +150,8 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 		delete(c.busy, l)
 	}()
 	ld := c.dirs.dirOf(l)
-	// Gaps above the recovery point would be taken for what a crash has lost. And what decides transactions may lie in the
-	// last segment: were it lost, records would be gone for the sake of others that nobody sees.
+	// Flush first. Recovery treats offset gaps above the recovery point as data loss. Also, a commit marker may be in
+	// the active segment: losing it would leave records superseded by an uncommitted transaction.
 	if err := l.Flush(); err != nil {
 		return false, err
 	}
@@ -179,7 +178,7 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 	return true, c.failed(ld, c.dirs.saveCleanedTo(ld))
 }
 
-// failed takes a directory offline whose checkpoints could not be written, unless it is only full, and returns err.
+// failed takes ld offline after a checkpoint write error other than a full disk, and returns err.
 func (c *Cleaner) failed(ld *logDir, err error) error {
 	if err != nil && ld.failure() == nil && !IsFull(err) {
 		c.dirs.MarkOffline(ld.path, err)
@@ -187,7 +186,7 @@ func (c *Cleaner) failed(ld *logDir, err error) error {
 	return err
 }
 
-// choose takes the dirtiest log that is not being cleaned.
+// choose claims the dirtiest log that no other thread is cleaning.
 func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 	logs := c.dirs.Logs()
 	c.mu.Lock()
@@ -204,7 +203,7 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 			continue
 		}
 		if reset {
-			c.dirs.o.Logger.Warn("the cleaner's checkpoint lies outside the log, cleaning from its start", "topic", l.o.Topic, "partition", l.o.Partition,
+			c.dirs.o.Logger.Warn("cleaner checkpoint out of range; cleaning from the log start offset", "topic", l.o.Topic, "partition", l.o.Partition,
 				"checkpoint", l.cleanedTo.Load(), "logStart", d.FirstDirty)
 			l.cleanedTo.Store(-1)
 		}
@@ -219,7 +218,7 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 	return best, dirt
 }
 
-// forget drops what is known of logs that are gone.
+// forget removes deleted logs from the uncleanable set.
 func (c *Cleaner) forget(logs []*Log) {
 	if len(c.uncleanable) == 0 {
 		return
@@ -240,10 +239,10 @@ func (c *Cleaner) giveUp(l *Log, why *uncleanableError) {
 	l.event(Event{Kind: EventUncleanable, From: why.Offset, To: l.leo, Cause: why.Err.Error()})
 }
 
-// throttleAhead is how far reading and writing may be ahead of the permitted rate before they wait.
+// throttleAhead is the delay that may accumulate before the cleaner sleeps.
 const throttleAhead = 300 * time.Millisecond
 
-// throttle takes note of bytes read or written, and waits when they are too many.
+// throttle accounts for bytes read or written and sleeps if the rate limit is exceeded.
 func (c *Cleaner) throttle(ctx context.Context, bytes int) error {
 	c.mu.Lock()
 	rate := c.o.MaxBytesPerSecond

@@ -17,17 +17,16 @@ const (
 	CleanupNone
 )
 
-// Deletes says whether retention by time and size applies.
+// Deletes reports whether time and size retention apply.
 func (c Cleanup) Deletes() bool { return c == CleanupDelete || c == CleanupCompactDelete }
 
-// Compacts says whether the log is compacted.
+// Compacts reports whether the log is compacted.
 func (c Cleanup) Compacts() bool { return c == CleanupCompact || c == CleanupCompactDelete }
 
-// Config is what one log needs of its topic's configuration, under Kafka's names. Times are in milliseconds as in
-// the configuration, since int64 max, which is common there, is no time.Duration.
+// Config holds the topic settings that a log uses, named as in Kafka. Times are in milliseconds, because the common
+// value math.MaxInt64 overflows time.Duration.
 //
-// A Config whose SegmentMs is zero, which is no legal value, is a partial one: each of its zero fields stands for
-// Kafka's default. Any other Config is taken as it is.
+// If SegmentMs is zero, which is otherwise invalid, every zero field takes Kafka's default.
 type Config struct {
 	SegmentBytes       int32
 	SegmentMs          int64
@@ -37,7 +36,7 @@ type Config struct {
 	Preallocate        bool
 
 	MaxMessageBytes      int32
-	MaxDecompressedBytes int64 // 0: no limit but int32 max
+	MaxDecompressedBytes int64 // 0 means math.MaxInt32
 	CompressionType      string
 	GzipLevel            int
 	LZ4Level             int
@@ -50,19 +49,19 @@ type Config struct {
 	FlushMs       int64
 
 	Cleanup               Cleanup
-	RetentionMs           int64 // -1: for ever
-	RetentionBytes        int64 // -1: any size
+	RetentionMs           int64 // -1: unlimited
+	RetentionBytes        int64 // -1: unlimited
 	FileDeleteDelayMs     int64
 	MaxCompactionLagMs    int64
 	MinCompactionLagMs    int64
 	DeleteRetentionMs     int64
 	MinCleanableRatio     float64
-	ProducerExpirationMs  int64 // producer.id.expiration.ms, the broker's
-	MaxProducers          int64 // producer.id.max.count, the broker's
-	TxnVerificationStrict bool  // transaction.partition.verification.enable, the broker's
+	ProducerExpirationMs  int64 // producer.id.expiration.ms
+	MaxProducers          int64 // producer.id.max.count
+	TxnVerificationStrict bool  // transaction.partition.verification.enable
 }
 
-// DefaultConfig is Kafka's.
+// DefaultConfig returns Kafka's defaults.
 func DefaultConfig() Config {
 	return Config{
 		SegmentBytes: 1 << 30, SegmentMs: 604800000, SegmentIndexBytes: 10485760, IndexIntervalBytes: 4096,
@@ -82,7 +81,7 @@ func orDefault[T comparable](v, d T) T {
 	return v
 }
 
-// complete fills a partial Config.
+// complete fills in defaults if SegmentMs is zero.
 func (c Config) complete() Config {
 	if c.SegmentMs != 0 {
 		return c
@@ -113,7 +112,7 @@ func (c Config) complete() Config {
 	return c
 }
 
-// segmentMs is the age at which a segment is rolled.
+// segmentMs returns the age at which a segment is rolled.
 func (c *Config) segmentMs() int64 {
 	if c.Cleanup.Compacts() {
 		return min(c.SegmentMs, c.MaxCompactionLagMs)
@@ -121,7 +120,6 @@ func (c *Config) segmentMs() int64 {
 	return c.SegmentMs
 }
 
-// maxOffsetEntries and maxTimeEntries are how many entries make an index full. The time index keeps one slot for
-// the entry that is added when the segment is rolled.
+// maxOffsetEntries and maxTimeEntries return the index capacities. The time index reserves one entry for the roll.
 func (c *Config) maxOffsetEntries() int { return int(c.SegmentIndexBytes / index.OffsetEntrySize) }
 func (c *Config) maxTimeEntries() int   { return int(c.SegmentIndexBytes/index.TimeEntrySize) - 1 }

@@ -21,16 +21,16 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// LockName and CleanShutdownName are files of a log directory.
+// Names of the lock file and the clean shutdown marker in a log directory.
 const (
 	LockName          = ".lock"
 	CleanShutdownName = ".kafka_cleanshutdown"
 )
 
-// ErrNoLogDir says that no log directory is online.
+// ErrNoLogDir is returned when all log directories are offline.
 var ErrNoLogDir = errors.New("no log directory is online")
 
-// DirsOptions say which log directories a broker has.
+// DirsOptions configures OpenDirs.
 type DirsOptions struct {
 	FS    vfs.FS
 	Paths []string
@@ -39,30 +39,30 @@ type DirsOptions struct {
 	Now             func() time.Time
 	Logger          *slog.Logger
 	OnEvent         func(Event)
-	// OnOffline hears, once each and on a goroutine of its own, that a directory has gone offline.
+	// OnOffline is called once for each directory that goes offline, with no locks held.
 	OnOffline func(dir string, cause error)
-	// Failed are those of Paths that are known not to work, and why: they are offline from the start.
+	// Failed maps paths that have already failed to the cause. They start offline.
 	Failed map[string]error
-	// MaxOpenFiles bounds how many files of segments are open at once; 0: no bound.
+	// MaxOpenFiles limits the number of open segment files. 0 means no limit.
 	MaxOpenFiles int
-	// Limits of the free space of every directory's volume; zero: none. SetRoomLimits changes them.
+	// Limits are the free-space thresholds of each directory. The zero value disables them. See SetDiskLimits.
 	Limits diskspace.Limits
-	// Background is given the work that appends leave behind, to be run soon, in order and while no log is locked; nil:
-	// goroutines of Dirs run it. A simulator has it run when its seed says so.
+	// Background, if set, replaces the worker goroutines, for simulation. It is called with locks held and must queue
+	// the task to run later, in order.
 	Background func(func())
 }
 
-// Dirs is all the log directories of a broker and the logs in them. All methods may be called concurrently.
+// Dirs manages a broker's log directories and their logs, like Kafka's LogManager. It is safe for concurrent use.
 type Dirs struct {
 	o    DirsOptions
 	dirs []*logDir
 
 	mu     sync.Mutex
 	logs   map[kafka.TopicPartition]*Log
-	sorted []*Log // in order of name, nil when it must be made anew
-	// futures are the copies of partitions that move to another directory.
+	sorted []*Log // cache for Logs; nil when stale
+	// futures holds the future logs of partitions that are moving between directories.
 	futures map[kafka.TopicPartition]*Log
-	orphans []*Log // closed copies whose logs were not found
+	orphans []*Log // closed future logs without a current log
 	loaded  bool
 	closed  bool
 
@@ -73,7 +73,7 @@ type Dirs struct {
 
 	growth struct {
 		sync.Mutex
-		marked, markedBefore time.Time // when logs' sizes were noted, zero for never
+		marked, markedBefore time.Time // times of the last two size samples
 	}
 
 	loading loading
@@ -82,47 +82,47 @@ type Dirs struct {
 	work chan func()
 }
 
-// maxFlushes is how many flushes one directory has under way at once for appends that wait: each holds a thread.
+// maxFlushes limits concurrent deferred flushes per directory, since each blocks an OS thread.
 const maxFlushes = 64
 
 // logDir is one log directory.
 type logDir struct {
 	path  string
 	lock  io.Closer
-	count atomic.Int64 // of logs, and of those that are being created
+	count atomic.Int64 // number of logs, including those being created
 	// cordoned directories get no new logs
 	cordoned atomic.Bool
 
-	shared Options // what those of its logs have in common
+	shared Options // options common to all logs in the directory
 	room   *diskspace.Monitor
-	// pressed says that files which wait for their deletion should not.
+	// lowSpace is set at the soft limit, where file.delete.delay.ms is ignored.
 	pressed atomic.Bool
-	// full says that the directory is down to its reserve.
+	// full is set when free space has reached the reserve.
 	full atomic.Bool
-	// what WatchRoom told last, and when
+	// The level that CheckDiskSpace last reported, and when.
 	toldLevel diskspace.Level
 	toldAt    time.Time
 
 	mu      sync.Mutex
-	offline error // why, nil while online
-	// what the checkpoint files hold
+	offline error // cause of the failure; nil while online
+	// Contents of the checkpoint files.
 	recoveryPoints, logStarts, highWatermarks, cleanedTo map[kafka.TopicPartition]int64
-	pointsComplete                                       bool // a partition not in recoveryPoints has none, rather than a lost one
+	pointsComplete                                       bool // a partition missing from recoveryPoints was never flushed
 	clean                                                bool
 	cleanBrokerEpoch                                     int64 // -1 unknown
 	pending                                              []pendingDelete
-	unopened                                             map[kafka.TopicPartition]bool // they lie here and could not be opened
-	writeMu                                              sync.Mutex                    // one writer of checkpoints at a time
-	// flushSlots bounds how many logs are flushed at once for appends that wait for it.
+	unopened                                             map[kafka.TopicPartition]bool // partitions on disk that failed to open
+	writeMu                                              sync.Mutex                    // serializes checkpoint writes
+	// flushSlots is a semaphore for deferred flushes.
 	flushSlots chan struct{}
-	// requests counts the calls of savePositions, and saved is how many of them the last write answers.
+	// requests counts calls of savePositions; saved is the count covered by the last write.
 	requests, saved atomic.Int64
 }
 
-// OpenDirs locks every directory, creating those that do not exist, and reads clean shutdown markers and
-// checkpoints. A lock that another process holds is an error that names the file and satisfies vfs.ErrLocked; then
-// no directory is touched. A directory that cannot be used otherwise is offline from the start, and an error only
-// when no other is left. The markers are gone when it returns: whatever stops the process now is unclean.
+// OpenDirs creates and locks the log directories, reads their checkpoints, and consumes their clean shutdown markers.
+//
+// If another process holds a lock, it returns an error wrapping vfs.ErrLocked and modifies no data. Other failures take
+// a directory offline; if none remains, it returns ErrNoLogDir.
 func OpenDirs(o DirsOptions) (*Dirs, error) {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -178,7 +178,7 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	return d, nil
 }
 
-// background runs what appends leave behind, until Close.
+// background runs queued tasks until Close.
 func (d *Dirs) background() {
 	defer d.wg.Done()
 	for f := range d.work {
@@ -190,7 +190,7 @@ func (d *Dirs) lockDir(ld *logDir) error {
 	if err := d.o.FS.MkdirAll(ld.path, 0o755); err != nil {
 		return err
 	}
-	_ = d.o.FS.SyncDir(filepath.Dir(ld.path)) // the parent is not ours: it may not be readable
+	_ = d.o.FS.SyncDir(filepath.Dir(ld.path)) // best effort: the parent may be unreadable
 	lock, err := d.o.FS.Lock(filepath.Join(ld.path, LockName))
 	if err != nil {
 		return err
@@ -202,7 +202,7 @@ func (d *Dirs) lockDir(ld *logDir) error {
 func (d *Dirs) unlock() {
 	for _, ld := range d.dirs {
 		if ld.locked() {
-			// The name goes while the lock is held: nobody can lock a file that then vanishes under them.
+			// Unlink before unlocking, so that another process cannot lock a file that is about to be removed.
 			_ = d.o.FS.Remove(filepath.Join(ld.path, LockName))
 			ld.unlock()
 		}
@@ -224,7 +224,7 @@ func (ld *logDir) unlock() {
 	}
 }
 
-// readDir reads what the last stop left: marker, checkpoints.
+// readDir consumes the clean shutdown marker and reads the checkpoints.
 func (d *Dirs) readDir(ld *logDir) error {
 	marker := filepath.Join(ld.path, CleanShutdownName)
 	data, err := vfs.ReadFile(d.o.FS, marker)
@@ -240,15 +240,14 @@ func (d *Dirs) readDir(ld *logDir) error {
 	case !isNotExist(err):
 		return err
 	default:
-		// A killed process may have renamed checkpoints and not synced that: what is read here must not be undone by a loss
-		// of power.
+		// A killed process may not have synced its checkpoint renames. Make them durable before relying on them.
 		if err := d.o.FS.SyncDir(ld.path); err != nil {
 			return err
 		}
 	}
 	for _, c := range ld.checkpoints() {
 		got, err := readCheckpoint(d.o.FS, filepath.Join(ld.path, c.name), d.o.Now(), func(err error) {
-			d.o.Logger.Warn("checkpoint cannot be read, going on without it", "dir", ld.path, "cause", err)
+			d.o.Logger.Warn("ignoring corrupt checkpoint file", "dir", ld.path, "cause", err)
 		})
 		if err != nil {
 			return err
@@ -258,7 +257,7 @@ func (d *Dirs) readDir(ld *logDir) error {
 	return d.foundPositions(ld)
 }
 
-// checkpoint is one of a directory's checkpoint files, and what it holds.
+// checkpoint pairs a checkpoint file name with its cached content.
 type checkpoint struct {
 	name    string
 	content *map[kafka.TopicPartition]int64
@@ -269,8 +268,8 @@ func (ld *logDir) checkpoints() [4]checkpoint {
 		{HighWatermarkCheckpoint, &ld.highWatermarks}, {CleanerCheckpoint, &ld.cleanedTo}}
 }
 
-// foundPositions says whether the recovery points are complete: a partition they do not name was created since and
-// has never been synced. That is so unless the file was lost, and there are partitions.
+// foundPositions sets pointsComplete, unless the directory has partitions but no recovery point checkpoint. It writes
+// an empty checkpoint in a new directory.
 func (d *Dirs) foundPositions(ld *logDir) error {
 	path := filepath.Join(ld.path, RecoveryPointCheckpoint)
 	_, err := d.o.FS.Stat(path)
@@ -292,7 +291,7 @@ func (d *Dirs) foundPositions(ld *logDir) error {
 	return vfs.WriteFileAtomic(d.o.FS, path, formatCheckpoint(nil))
 }
 
-// Online and Offline list the directories' paths.
+// Online returns the paths of the online directories.
 func (d *Dirs) Online() []string { return d.list(func(ld *logDir) bool { return ld.failure() == nil }) }
 func (d *Dirs) Offline() []string {
 	return d.list(func(ld *logDir) bool { return ld.failure() != nil })
@@ -324,8 +323,8 @@ func (d *Dirs) dir(path string) (*logDir, bool) {
 	return nil, false
 }
 
-// CleanBrokerEpoch is the broker epoch in the clean shutdown markers. It is known only if every directory is online
-// and all of them have the same.
+// CleanBrokerEpoch returns the broker epoch of the last clean shutdown (KIP-966). It returns false unless all
+// directories are online and their markers agree.
 func (d *Dirs) CleanBrokerEpoch() (int64, bool) {
 	epoch := d.dirs[0].cleanBrokerEpoch
 	for _, ld := range d.dirs {
@@ -336,8 +335,8 @@ func (d *Dirs) CleanBrokerEpoch() (int64, bool) {
 	return epoch, true
 }
 
-// MarkOffline takes a directory offline: its logs are no longer written, its checkpoints neither, its lock is let
-// go. It comes back only with a new process.
+// MarkOffline fails all logs of a directory, stops checkpointing it and releases its lock. The directory stays offline
+// until restart.
 func (d *Dirs) MarkOffline(path string, cause error) {
 	ld, ok := d.dir(path)
 	if !ok {
@@ -375,7 +374,7 @@ func (d *Dirs) dirOf(l *Log) *logDir {
 	return nil
 }
 
-// Log finds an open log. While its directory is offline the log is still found; it refuses.
+// Log returns a partition's log. A log in an offline directory is still returned, but its operations fail.
 func (d *Dirs) Log(topic string, partition int32) (*Log, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -383,7 +382,7 @@ func (d *Dirs) Log(topic string, partition int32) (*Log, bool) {
 	return l, ok
 }
 
-// Logs are all open logs, in order of name. The slice is shared and must not be changed.
+// Logs returns all open logs, sorted by partition name. The caller must not modify the slice.
 func (d *Dirs) Logs() []*Log {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -402,7 +401,7 @@ func (l *Log) tp() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: l.o.Topic, Partition: l.o.Partition}
 }
 
-// options are those of a log in ld.
+// options returns the Options for opening a log in ld.
 func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID [16]byte, c Config) Options {
 	get := func(m map[kafka.TopicPartition]int64) int64 {
 		if v, ok := m[tp]; ok {
@@ -423,12 +422,12 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 	return o
 }
 
-// share makes what the options of all logs in ld have in common.
+// share initializes ld.shared.
 func (d *Dirs) share(ld *logDir) {
 	ld.shared = Options{
 		FS: d.o.FS, Now: d.o.Now, Logger: d.o.Logger, OnEvent: d.o.OnEvent,
 		OnOffline: func(se *StorageError) {
-			// The log is locked, and so may others be: they are told from outside.
+			// This runs with Log.mu held and MarkOffline locks every log, so defer it.
 			d.enqueue(func() { d.MarkOffline(ld.path, se) })
 		},
 		SavePositions: func() error { return d.savePositions(ld) },
@@ -442,10 +441,10 @@ func (d *Dirs) share(ld *logDir) {
 	}
 }
 
-// Handles are the files of segments.
+// Handles returns the statistics of the segment file cache.
 func (d *Dirs) Handles() HandleStats { return d.handles.Stats() }
 
-// enqueue runs f in the background; when the queue is full, or closed, on a goroutine of its own.
+// enqueue runs f on a background worker, or on a new goroutine if the queue is full. After Close it drops f.
 func (d *Dirs) enqueue(f func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -467,28 +466,28 @@ func (d *Dirs) enqueue(f func()) {
 	}
 }
 
-// Create makes the log of a new partition, in the directory at path or, when that is empty, in the online one that
-// has the fewest logs. When the log exists already, it is returned. Nothing is created anew while a directory
-// is offline that may hold it, unless isNew says that the partition cannot be there.
+// Create returns the log of tp, creating it if necessary in the directory at path or, if path is empty, in the online
+// directory with the fewest logs. Unless isNew is set, creation fails while any directory is offline, since the log may
+// exist there.
 func (d *Dirs) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, path string, isNew bool) (*Log, error) {
 	return d.Place(path).Create(tp, topicID, c, isNew)
 }
 
-// Place is where a new log is to go, and counts there already. Create is called once on each.
+// Placement reserves a directory for a new log. Call Create on it exactly once.
 type Place struct {
 	d   *Dirs
 	ld  *logDir
-	err error // why there is none
+	err error // why no directory was chosen
 }
 
-// Place chooses the directory of a log that Create is about to make, for those who make several at once and want them
-// spread in their order.
+// Place chooses the directory of a new log ahead of its creation, so that logs created concurrently are placed
+// deterministically.
 func (d *Dirs) Place(path string) *Place {
 	ld, err := d.choose(path)
 	return &Place{d, ld, err}
 }
 
-// Create is Dirs.Create in the place that was chosen.
+// Create is like Dirs.Create, in the reserved directory.
 func (p *Place) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (*Log, error) {
 	l, created, err := p.create(tp, topicID, c, isNew)
 	if !created && p.ld != nil {
@@ -503,7 +502,7 @@ func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNe
 		return l, false, l.Err()
 	}
 	if off := d.Offline(); len(off) > 0 && !isNew {
-		return nil, false, &StorageError{Dir: off[0], Op: "create " + tp.String(), Err: errors.New("the directory is offline and may hold it"),
+		return nil, false, &StorageError{Dir: off[0], Op: "create " + tp.String(), Err: errors.New("the partition may exist in this offline directory"),
 			Offline: true}
 	}
 	if p.err != nil {
@@ -511,13 +510,13 @@ func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNe
 	}
 	dir := filepath.Join(ld.path, tp.String())
 	if _, err := d.o.FS.Stat(dir); isNotExist(err) {
-		// What an earlier topic of that name left would be taken for this one's positions.
+		// Do not inherit the checkpointed offsets of a deleted topic with the same name.
 		if err := d.dropFromCheckpoints(ld, tp); err != nil {
 			return nil, false, err
 		}
 	} else {
 		ld.mu.Lock()
-		ld.unopened[tp] = true // until it is open its positions stay
+		ld.unopened[tp] = true // preserve its checkpoints until it is open
 		ld.mu.Unlock()
 		if _, unreadable := ReadPartitionMetadata(d.o.FS, dir); diskFailed(unreadable) {
 			return nil, false, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
@@ -537,8 +536,7 @@ func (p *Place) create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNe
 	return l, true, nil
 }
 
-// reportOpen takes the directory offline if that is what an error of Open asks for, and returns the error. A full disk
-// does not: the log can be opened when there is room.
+// reportOpen takes ld offline if err is a disk failure other than a full disk, and returns the error.
 func (d *Dirs) reportOpen(ld *logDir, err error) error {
 	var se *StorageError
 	if !errors.As(err, &se) || !se.Offline {
@@ -551,8 +549,7 @@ func (d *Dirs) reportOpen(ld *logDir, err error) error {
 	return err
 }
 
-// Cordon keeps new logs out of the directories of these paths, "*" for all, and lets them into all others. It may be
-// called at any time.
+// Cordon replaces the set of directories that get no new logs (KIP-1066). "*" matches all.
 func (d *Dirs) Cordon(paths []string) {
 	for _, ld := range d.dirs {
 		ld.cordoned.Store(slices.Contains(paths, ld.path) || slices.Contains(paths, "*"))
@@ -570,10 +567,9 @@ func (d *Dirs) Cordoned() []string {
 	return paths
 }
 
-// choose finds the directory for a new log: the given one, else the online one with the fewest that is not cordoned;
-// if all are, one of those, since a replica that is here already must lie somewhere. One that is down to its reserve
-// comes after those that are not. The log counts there at once, since several are created at a time; the caller takes
-// that back when there is none in the end.
+// choose returns the directory at path or, if path is empty, the best online one: preferably not cordoned, then not
+// full, then with the fewest logs. It increments the directory's log count, which the caller must undo if no log is
+// created.
 func (d *Dirs) choose(path string) (*logDir, error) {
 	if path != "" {
 		ld, ok := d.dir(path)
@@ -616,7 +612,7 @@ func compareBool(a, b bool) int {
 	return 1
 }
 
-// Holds finds the online directory in which a partition's log lies, open or not.
+// Holds returns the online directory that contains tp, whether or not its log is open.
 func (d *Dirs) Holds(tp kafka.TopicPartition) (path string, ok bool) {
 	for _, ld := range d.dirs {
 		if ld.failure() != nil {
@@ -629,7 +625,7 @@ func (d *Dirs) Holds(tp kafka.TopicPartition) (path string, ok bool) {
 	return "", false
 }
 
-// DirOf is the path of the log directory that holds a partition.
+// DirOf returns the log directory of an open log.
 func (d *Dirs) DirOf(tp kafka.TopicPartition) (string, bool) {
 	l, ok := d.Log(tp.Topic, tp.Partition)
 	if !ok {
@@ -638,9 +634,8 @@ func (d *Dirs) DirOf(tp kafka.TopicPartition) (string, bool) {
 	return filepath.Dir(l.Dir()), true
 }
 
-// Close stops cleanly: every log is closed, positions are written, and the marker with the broker's epoch, in each
-// directory in which all that succeeded. brokerEpoch -1: not known. When ctx ends first, the remaining directories
-// are left as after an unclean stop.
+// Close closes all logs and writes the checkpoints. Each directory in which that succeeds before ctx is done gets a
+// clean shutdown marker with brokerEpoch (-1 if unknown).
 func (d *Dirs) Close(ctx context.Context, brokerEpoch int64) error {
 	d.mu.Lock()
 	if d.closed {
@@ -665,7 +660,7 @@ func (d *Dirs) Close(ctx context.Context, brokerEpoch int64) error {
 	return errors.Join(errs...)
 }
 
-// Abandon lets go of the directories without writing anything into them: for a start that fails before Load.
+// Abandon unlocks the directories without writing to them. Use it if startup fails before Load.
 func (d *Dirs) Abandon() {
 	d.mu.Lock()
 	closed := d.closed
@@ -679,8 +674,8 @@ func (d *Dirs) Abandon() {
 	d.unlock()
 }
 
-// closersPerThread is how many logs of a directory are closed at once for each recovery thread: each may cost a few syncs,
-// which the file system merges. With one thread they are closed one by one.
+// closersPerThread is the number of logs closed concurrently per recovery thread, so that the file system can merge
+// their syncs. With a single recovery thread, logs are closed serially.
 const closersPerThread = 8
 
 // closeLogs closes the logs in ld, until ctx ends.
@@ -730,7 +725,7 @@ func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) erro
 	ld.mu.Lock()
 	unrecovered := len(ld.unopened) > 0 && !ld.clean
 	ld.mu.Unlock()
-	// A log that was not opened has not been recovered either: the next start must not take it for one that was.
+	// Omit the marker if any log still needs recovery.
 	if len(errs) > 0 || !complete || unrecovered {
 		return errors.Join(errs...)
 	}

@@ -10,12 +10,12 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// formatCleanShutdown is the content of a clean shutdown marker.
+// formatCleanShutdown encodes a clean shutdown marker.
 func formatCleanShutdown(brokerEpoch int64) []byte {
 	return fmt.Appendf(nil, `{"version":0,"brokerEpoch":%d}`, brokerEpoch)
 }
 
-// parseCleanShutdown reads the broker epoch; -1 when the marker does not tell, as those of older brokers.
+// parseCleanShutdown returns the marker's broker epoch, or -1 if it has none, as with older Kafka versions.
 func parseCleanShutdown(data []byte) int64 {
 	var m struct {
 		Version     int    `json:"version"`
@@ -27,12 +27,12 @@ func parseCleanShutdown(data []byte) int64 {
 	return *m.BrokerEpoch
 }
 
-// CheckpointPositions writes all checkpoints of every online directory, where they have changed.
+// CheckpointPositions writes the changed checkpoint files of every online directory.
 func (d *Dirs) CheckpointPositions() error {
 	return d.eachOnline(d.savePositions)
 }
 
-// CheckpointHighWatermarks writes the high watermarks alone.
+// CheckpointHighWatermarks writes only the high watermark checkpoints.
 func (d *Dirs) CheckpointHighWatermarks() error {
 	return d.eachOnline(d.saveHighWatermarks)
 }
@@ -43,7 +43,7 @@ func (d *Dirs) saveHighWatermarks(ld *logDir) error {
 	return d.writeHighWatermarks(ld)
 }
 
-// writeHighWatermarks does so. writeMu is held.
+// writeHighWatermarks writes the high watermark checkpoint. The caller holds writeMu.
 func (d *Dirs) writeHighWatermarks(ld *logDir) error {
 	return d.saveCheckpoint(ld, HighWatermarkCheckpoint, &ld.highWatermarks, func(l *Log) (int64, bool) {
 		return l.cur.Load().HighWatermark, true
@@ -57,7 +57,7 @@ func (d *Dirs) saveCleanedTo(ld *logDir) error {
 	return d.writeCleanedTo(ld)
 }
 
-// writeCleanedTo does so. writeMu is held.
+// writeCleanedTo writes the cleaner checkpoint. The caller holds writeMu.
 func (d *Dirs) writeCleanedTo(ld *logDir) error {
 	return d.saveCheckpoint(ld, CleanerCheckpoint, &ld.cleanedTo, func(l *Log) (int64, bool) {
 		offset := l.cleanedTo.Load()
@@ -65,7 +65,7 @@ func (d *Dirs) writeCleanedTo(ld *logDir) error {
 	})
 }
 
-// eachOnline runs f on each online directory. A directory in which it fails goes offline, unless it is only full.
+// eachOnline calls f for each online directory. An error other than a full disk takes the directory offline.
 func (d *Dirs) eachOnline(f func(*logDir) error) error {
 	var first error
 	for _, ld := range d.dirs {
@@ -84,8 +84,7 @@ func (d *Dirs) eachOnline(f func(*logDir) error) error {
 	return first
 }
 
-// savePositions writes those of one directory. The caller may hold a log's lock. Callers that come while a
-// write is under way share the next one.
+// savePositions writes the checkpoints of ld. Concurrent calls are coalesced. The caller may hold a Log.mu.
 func (d *Dirs) savePositions(ld *logDir) error {
 	mine := ld.requests.Add(1)
 	ld.writeMu.Lock()
@@ -101,9 +100,9 @@ func (d *Dirs) savePositions(ld *logDir) error {
 	return nil
 }
 
-// writePositions does so. writeMu is held.
+// writePositions writes all checkpoints of ld. The caller holds writeMu.
 func (d *Dirs) writePositions(ld *logDir) error {
-	// A recovery point that the log start has raised says nothing of what lies below the log start: that goes first.
+	// Write log start offsets first: advancing one raises the recovery point without flushing the data below it.
 	if err := d.saveCheckpoint(ld, LogStartCheckpoint, &ld.logStarts, (*Log).LogStartToSave); err != nil {
 		return err
 	}
@@ -118,8 +117,8 @@ func (d *Dirs) writePositions(ld *logDir) error {
 	})
 }
 
-// saveCheckpoint writes one checkpoint file unless it holds the same already. Partitions that are not open yet, could not
-// be, or have failed, keep what the file said; those that are gone lose it. writeMu is held.
+// saveCheckpoint rewrites one checkpoint file if it has changed. Unopened and failed partitions keep their entries;
+// deleted ones are dropped. The caller holds writeMu.
 func (d *Dirs) saveCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPartition]int64, value func(*Log) (int64, bool)) error {
 	d.mu.Lock()
 	loaded := d.loaded
@@ -168,7 +167,7 @@ func (d *Dirs) writeCheckpoint(ld *logDir, name string, saved *map[kafka.TopicPa
 	return nil
 }
 
-// dropFromCheckpoints takes a partition that an earlier topic of that name may have left out of all checkpoints.
+// dropFromCheckpoints removes the entries of tp left by a deleted topic with the same name.
 func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
@@ -177,7 +176,7 @@ func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 		_, there := (*c.content)[tp]
 		if !there {
 			ld.mu.Unlock()
-			continue // as of nearly every new one: a copy of each map would make many new ones quadratic
+			continue // common case; cloning would make bulk creation quadratic
 		}
 		next := maps.Clone(*c.content)
 		ld.mu.Unlock()

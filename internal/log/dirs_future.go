@@ -17,27 +17,27 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A partition moves from one log directory to another by way of a future log: a copy in the other directory, whose
-// directory's name ends in -future, and which takes the place of the log when it has all of it.
+// A partition moves between log directories through a future log (KIP-113), whose directory name ends in -future and
+// which replaces the current log once it has caught up.
 //
-// The step that decides is the renaming away of the log it replaces. Until then the copy carries copyMark, also under its
-// live name: a start that finds a partition in two directories, of which one has the mark, goes on with the other, and
-// nothing that was appended there is lost. Whatever the moment of a crash, one live log is left.
+// The commit point is renaming the current log for deletion. Until then the future log contains futureMarker, even
+// after it has dropped its suffix. If startup finds a partition in two directories, it keeps the unmarked one, so a
+// crash at any point leaves exactly one current log and loses no appends.
 
-// copyMark is an empty file in the directory of a copy.
+// futureMarker names an empty file that marks a future log.
 const copyMark = "copy"
 
-// ErrTopicNameTooLong says that the name of a future log would be longer than file systems allow.
+// ErrTopicNameTooLong is returned if a future log's directory name would exceed the file name limit.
 var ErrTopicNameTooLong = errors.New("the topic's name is too long for a move between log directories")
 
-// ErrCordoned says that a log directory takes no new replicas.
+// ErrCordoned is returned for a move to a cordoned log directory.
 var ErrCordoned = errors.New("the log directory is cordoned")
 
-// ErrUnknownLogDir says that no log directory has that path.
+// ErrUnknownLogDir is returned for a path that is not a configured log directory.
 var ErrUnknownLogDir = errors.New("no such log directory")
 
-// CheckFuture says whether a partition could be copied to the directory at path: *StorageError when that is offline,
-// ErrUnknownLogDir, ErrCordoned, ErrTopicNameTooLong.
+// CheckFuture validates a move of tp to path. It returns ErrUnknownLogDir, ErrCordoned, ErrTopicNameTooLong, or
+// *StorageError if the directory is offline.
 func (d *Dirs) CheckFuture(tp kafka.TopicPartition, path string) error {
 	if len(futureName(tp)) > maxDirName {
 		return ErrTopicNameTooLong
@@ -57,17 +57,17 @@ func (d *Dirs) CheckFuture(tp kafka.TopicPartition, path string) error {
 
 func futureName(tp kafka.TopicPartition) string {
 	var id [16]byte
-	_, _ = rand.Read(id[:]) // it does not fail
+	_, _ = rand.Read(id[:]) // never fails
 	return fmt.Sprintf("%s.%s%s", tp, hex.EncodeToString(id[:]), futureSuffix)
 }
 
-// futureConfig is the configuration of a copy: it is flushed when it is complete, and deletes nothing by itself.
+// futureConfig disables retention and automatic flushes for a future log.
 func futureConfig(c Config) Config {
 	c.FlushMessages, c.FlushMs, c.RetentionMs, c.RetentionBytes = math.MaxInt64, math.MaxInt64, -1, -1
 	return c
 }
 
-// CreateFuture makes the copy of tp in the directory at path, empty and beginning at offset start.
+// CreateFuture creates an empty future log for tp in path, starting at offset start.
 func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (*Log, error) {
 	if err := d.CheckFuture(tp, path); err != nil {
 		return nil, err
@@ -86,14 +86,14 @@ func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (
 		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, copyMark), nil)
 	}
 	if err == nil && start > 0 {
-		err = l.TruncateFullyAndStartAt(start, "the log that is copied begins there")
+		err = l.TruncateFullyAndStartAt(start, "aligning the future log with the current log start offset")
 	}
 	if err != nil {
 		if l != nil {
 			l.letGo()
 		}
 		_ = d.o.FS.RemoveAll(dir)
-		return nil, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create the copy of " + tp.String(), Err: err, Offline: !IsFull(err)})
+		return nil, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create future log of " + tp.String(), Err: err, Offline: !IsFull(err)})
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -102,7 +102,7 @@ func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (
 	return l, nil
 }
 
-// Future finds the copy of a partition that is moving.
+// Future returns the future log of tp, if any.
 func (d *Dirs) Future(tp kafka.TopicPartition) (*Log, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -110,30 +110,30 @@ func (d *Dirs) Future(tp kafka.TopicPartition) (*Log, bool) {
 	return l, ok
 }
 
-// HasOrphanedFuture says whether the start found a copy of that partition, and not the log that it was copied from.
+// HasOrphanedFuture reports whether Load found a future log for tp but no current log.
 func (d *Dirs) HasOrphanedFuture(tp kafka.TopicPartition, topicID [16]byte) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.ContainsFunc(d.orphans, func(l *Log) bool { return l.tp() == tp && l.o.TopicID == topicID })
 }
 
-// Futures are the copies that there are.
+// Futures returns all future logs.
 func (d *Dirs) Futures() []*Log {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Collect(maps.Values(d.futures))
 }
 
-// everyLog are the logs and the copies.
+// everyLog returns all current and future logs.
 func (d *Dirs) everyLog() []*Log {
-	futures, logs := d.Futures(), d.Logs() // in this order a copy that is promoted in between is not missed
+	futures, logs := d.Futures(), d.Logs() // this order cannot miss a concurrent promotion
 	if len(futures) == 0 {
 		return logs
 	}
 	return append(slices.Clone(logs), futures...)
 }
 
-// DropFuture gives up a copy: its directory is renamed, and deleted by Housekeep. Without one it does nothing.
+// DropFuture schedules the future log of tp, if any, for deletion by Housekeep.
 func (d *Dirs) DropFuture(tp kafka.TopicPartition) error {
 	d.mu.Lock()
 	l, ok := d.futures[tp]
@@ -161,7 +161,7 @@ func (d *Dirs) deleteLater(ld *logDir, path string, delay time.Duration) {
 	ld.pending = append(ld.pending, pendingDelete{path, d.o.Now().Add(delay)})
 }
 
-// AdoptEpochs gives a copy the epochs of the log that it replaces, those without records too.
+// AdoptEpochs replaces the leader epoch cache of a future log with c, including epochs without records.
 func (l *Log) AdoptEpochs(c epoch.Cache) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -179,20 +179,19 @@ func (l *Log) AdoptEpochs(c epoch.Cache) error {
 	return nil
 }
 
-// Promote puts the copy of tp in the place of its log, from which nothing may be appended meanwhile, and of which the copy
-// has everything. install is called with the log that serves from now on, before the old one is closed: readers that hold
-// views of that go on. On an error the old log is the one that serves, unless the error is that its directory has failed:
-// whose directory is to go offline, the caller sees to.
+// Promote replaces the current log of tp with its future log. The future log must have caught up, and the caller must
+// block appends. install is called with the new log before the old one is closed; existing views stay readable.
+//
+// On error the old log remains current, unless its directory has failed. The caller takes a failed directory offline.
 func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	d.mu.Lock()
 	copied, ok := d.futures[tp]
 	old, live := d.logs[tp]
 	d.mu.Unlock()
 	if !ok || !live {
-		return fmt.Errorf("promote the copy of %s: %w", tp, ErrClosed)
+		return fmt.Errorf("promote future log of %s: %w", tp, ErrClosed)
 	}
-	// The copy stays listed, though closed, until it is the log or has failed: a checkpoint that is written meanwhile would
-	// lose its log start.
+	// Keep the closed future log registered, or a concurrent checkpoint would drop its log start offset.
 	defer func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -206,7 +205,7 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	if err != nil {
 		return err
 	}
-	// From here on the copy is the log, or the directory of the log has failed.
+	// Commit point. If this rename fails, the source directory has failed.
 	away := filepath.Join(from.path, suffixedName(tp, deleteSuffix))
 	if err := old.renameOpen(away); err != nil {
 		l.letGo()
@@ -222,12 +221,13 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	old.letGo()
 	d.deleteLater(from, away, saturate.Millis(l.Config().FileDeleteDelayMs))
 	if err := d.unmark(l.Dir()); err != nil {
-		d.o.Logger.Warn("a copy's mark was not removed, the next move or start tries again", "dir", l.Dir(), "cause", err)
+		d.o.Logger.Warn("failed to remove future log marker; will retry at the next move or restart", "dir", l.Dir(), "cause", err)
 	}
 	return nil
 }
 
-// underLiveName closes the copy, renames it, and opens it again, still marked. On an error it is gone.
+// underLiveName closes the future log, drops its -future suffix and reopens it with the marker intact. On error it
+// discards the future log.
 func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, hw int64, old *Log) (*Log, error) {
 	dir := copied.Dir()
 	failed := func(op string, err error) error {
@@ -240,18 +240,18 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, h
 	start, end := v.LogStartOffset, v.EndOffset
 	v.Release()
 	if err := copied.Flush(); err != nil {
-		return nil, failed("flush the copy of "+tp.String(), err)
+		return nil, failed("flush future log of "+tp.String(), err)
 	}
 	if err := copied.Close(); err != nil {
-		return nil, failed("close the copy of "+tp.String(), err)
+		return nil, failed("close future log of "+tp.String(), err)
 	}
-	// A mark that an earlier move has left on the log would make the two look alike.
+	// A marker left on the current log by an earlier move would make the two indistinguishable.
 	if err := d.unmark(old.Dir()); err != nil {
 		return nil, failed("unmark "+tp.String(), err)
 	}
-	if !d.marked(dir) { // another broker's copy, of which the directories were taken over
+	if !d.marked(dir) { // future logs created by Kafka have no marker
 		if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, copyMark), nil); err != nil {
-			return nil, failed("mark the copy of "+tp.String(), err)
+			return nil, failed("mark future log of "+tp.String(), err)
 		}
 	}
 	live := filepath.Join(to.path, tp.String())
@@ -267,7 +267,7 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, h
 	l, err := Open(o)
 	if err == nil {
 		if v := l.View(); v.EndOffset != end || v.LogStartOffset != start {
-			err = fmt.Errorf("it has offsets %d to %d, %d to %d were copied", v.LogStartOffset, v.EndOffset, start, end)
+			err = fmt.Errorf("reopened with offsets %d to %d, want %d to %d", v.LogStartOffset, v.EndOffset, start, end)
 			v.Release()
 			l.letGo()
 		} else {
@@ -275,19 +275,19 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, h
 		}
 	}
 	if err == nil {
-		err = l.AdoptEpochs(copied.epochs) // opening drops a reign without records
+		err = l.AdoptEpochs(copied.epochs) // Open drops a trailing epoch without records
 	}
 	if err != nil {
-		return nil, failed("open the copy of "+tp.String(), err)
+		return nil, failed("open future log of "+tp.String(), err)
 	}
 	old.mu.Lock()
-	l.producers.KeepBatches(&old.producers) // the snapshot has each producer's last batch, and five may be sent again
+	l.producers.KeepBatches(&old.producers) // a snapshot has only the last of five retriable batches
 	old.mu.Unlock()
 	l.SetHighWatermark(hw)
 	return l, nil
 }
 
-// renameOpen renames the directory of a log that stays readable.
+// renameOpen renames the log's directory and keeps the log readable.
 func (l *Log) renameOpen(to string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -307,7 +307,7 @@ func (l *Log) renameOpen(to string) error {
 	return nil
 }
 
-// letGo closes the files of a log without the care of a clean stop.
+// abandon closes the log's files without flushing.
 func (l *Log) letGo() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -321,7 +321,7 @@ func (d *Dirs) marked(dir string) bool {
 	return err == nil
 }
 
-// unmark makes sure that a log is not taken for a copy.
+// unmark durably removes the future log marker from dir.
 func (d *Dirs) unmark(dir string) error {
 	if !d.marked(dir) {
 		return nil
@@ -332,9 +332,9 @@ func (d *Dirs) unmark(dir string) error {
 	return d.o.FS.SyncDir(dir)
 }
 
-// settleCopies looks at what a crash in the middle of Promote has left, before any log is opened: a partition that lies in
-// two directories, in one of them as a copy. The copy goes; the move begins anew when it is asked for again. names are the
-// directories found, by log directory.
+// resolvePromotions rolls back promotions interrupted by a crash, before any log is opened. If a partition is in two
+// directories, the marked one is discarded and the move must be requested again. names lists the subdirectories of each
+// log directory.
 func (d *Dirs) settleCopies(names map[*logDir][]string) {
 	where := map[string][]*logDir{}
 	for ld, all := range names {
@@ -357,8 +357,8 @@ func (d *Dirs) settleCopies(names map[*logDir][]string) {
 			if len(all) > 1 {
 				to = filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 			}
-			// With a directory offline the log that it is a copy of may be there: it waits beside it.
-			d.o.Logger.Warn("a copy that had not replaced its log is put aside", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to)
+			// If the current log may be in an offline directory, the marked log reverts to a future log.
+			d.o.Logger.Warn("rolling back interrupted promotion of future log", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to)
 			if err := d.o.FS.Rename(path, to); err != nil {
 				d.MarkOffline(ld.path, err)
 				continue
@@ -373,7 +373,7 @@ func (d *Dirs) settleCopies(names map[*logDir][]string) {
 	}
 }
 
-// loadFuture opens the copy of a partition that was moving when the last process stopped.
+// loadFuture opens a future log found at startup.
 func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judge func(kafka.TopicPartition, [16]byte) Verdict) error {
 	id, err := ReadPartitionMetadata(d.o.FS, path)
 	var v Verdict
@@ -381,7 +381,7 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 		v = judge(tp, id)
 	}
 	if !v.Keep {
-		d.o.Logger.Info("copy of a partition that is not here any more is deleted", "topic", tp.Topic, "partition", tp.Partition, "dir", path)
+		d.o.Logger.Info("deleting future log: partition is no longer on this broker", "topic", tp.Topic, "partition", tp.Partition, "dir", path)
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
@@ -392,7 +392,7 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 	o.identified = true
 	l, err := Open(o)
 	if err != nil {
-		d.o.Logger.Warn("copy cannot be opened, the move begins anew when it is asked for again", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "cause", err)
+		d.o.Logger.Warn("failed to open future log; deleting it, request the move again", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "cause", err)
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
@@ -411,15 +411,15 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 	return nil
 }
 
-// matchFutures looks, once all logs are open, for copies without a log that they are copied from. They are left where they
-// are: the log may be in a directory that is not here now.
+// matchFutures pairs future logs with current logs after loading. An orphan is closed but kept on disk, since its
+// current log may be in an unavailable directory.
 func (d *Dirs) matchFutures() {
 	if len(d.Offline()) == 0 {
 		for _, l := range d.Logs() {
 			if !l.wasCopy {
 				continue
 			}
-			// A crash came after it had replaced its log.
+			// The promotion committed, but a crash left the marker behind.
 			if err := d.unmark(l.Dir()); err != nil {
 				d.MarkOffline(d.dirOf(l).path, err)
 			}
@@ -429,7 +429,7 @@ func (d *Dirs) matchFutures() {
 		old, ok := d.Log(l.Topic(), l.Partition())
 		switch {
 		case !ok:
-			d.o.Logger.Warn("copy left alone: the log that it is a copy of is not here", "topic", l.Topic(), "partition", l.Partition(), "dir", l.Dir())
+			d.o.Logger.Warn("ignoring future log: current log not found", "topic", l.Topic(), "partition", l.Partition(), "dir", l.Dir())
 			d.mu.Lock()
 			delete(d.futures, l.tp())
 			d.orphans = append(d.orphans, l)
@@ -437,7 +437,7 @@ func (d *Dirs) matchFutures() {
 			d.dirOf(l).count.Add(-1)
 			l.letGo()
 		case d.dirOf(old) == d.dirOf(l):
-			_ = d.DropFuture(l.tp()) // an error has taken the directory offline
+			_ = d.DropFuture(l.tp()) // an error takes the directory offline
 		}
 	}
 }

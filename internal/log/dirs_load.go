@@ -25,24 +25,23 @@ const (
 	maxDirName = 255
 )
 
-// Verdict says what to do with a partition's directory that is found at start.
+// Verdict specifies how Load treats a partition directory.
 type Verdict struct {
-	// Keep says that this broker has the partition; otherwise the directory is renamed -stray and left alone.
+	// Keep is set if the partition is assigned to this broker. Otherwise the directory is renamed -stray.
 	Keep   bool
 	Config Config
-	// Unusable, if not nil, is why a log that is kept must not be opened. Its files and checkpoints stay as they are.
+	// Unusable, if not nil, prevents a kept log from being opened. Its files and checkpoints are preserved.
 	Unusable error
-	// Reason says why not.
+	// Reason explains why Keep is false.
 	Reason string
-	// TopicID is the id this broker's partition of that name has, when only a directory without a readable id keeps
-	// the two apart; all zero otherwise. Records in such a directory may be the partition's: they are neither taken
-	// for it nor put aside for an empty log, the partition fails instead.
+	// TopicID is the expected ID if the directory has an assigned partition's name but no readable topic ID; otherwise
+	// zero. If such a directory has records, the partition fails rather than adopting or discarding them.
 	TopicID [16]byte
 }
 
 var suffixed = regexp.MustCompile(`^(.+)-(\d+)\.([0-9a-f]{32})-(delete|stray|future)$`)
 
-// parseDirName reads the name of a partition's directory. suffix is empty for a live one.
+// parseDirName parses a partition directory name. suffix is empty for a current log.
 func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool) {
 	topic, number := "", ""
 	if m := suffixed.FindStringSubmatch(name); m != nil {
@@ -64,22 +63,22 @@ func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool)
 	return kafka.TopicPartition{Topic: topic, Partition: int32(p)}, suffix, true
 }
 
-// suffixedName is the name a directory gets when it is to be deleted or is a stray: the topic is cut so that the
-// whole is no longer than file systems allow.
+// suffixedName returns a unique -delete or -stray directory name, shortening the topic to fit maxDirName.
 func suffixedName(tp kafka.TopicPartition, suffix string) string {
 	var id [16]byte
-	_, _ = rand.Read(id[:]) // it does not fail
+	_, _ = rand.Read(id[:]) // never fails
 	tail := fmt.Sprintf("-%d.%s%s", tp.Partition, hex.EncodeToString(id[:]), suffix)
 	return tp.Topic[:min(len(tp.Topic), maxDirName-len(tail))] + tail
 }
 
-// notLogs are directories among the partitions' that are none.
+// notLogs lists the subdirectories that Load skips.
 var notLogs = map[string]bool{"remote-log-index-cache": true, "__cluster_metadata-0": true}
 
-// Load opens the logs in all online directories, RecoveryThreads at a time in each. judge decides, for each
-// directory found, by its topic id (all zero when it has none): it may be called concurrently. Logs that cannot be
-// opened are in the returned map; a disk error among them takes its directory offline. A partition that lives in
-// two directories is an error.
+// Load opens the logs of all online directories, RecoveryThreads at a time in each. It calls judge concurrently for
+// each partition, with a zero topic ID if none is readable.
+//
+// Logs that cannot be opened are returned in failed; an I/O error also takes the directory offline. A partition found
+// in two directories is a fatal error.
 func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict) (failed map[kafka.TopicPartition]error, err error) {
 	failed = map[kafka.TopicPartition]error{}
 	start := d.o.Now()
@@ -161,7 +160,7 @@ func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, top
 	return failed, fatal
 }
 
-// duplicateDirError says that one partition is in two directories.
+// duplicateDirError reports a partition found in two log directories.
 type duplicateDirError struct{ first, second string }
 
 func (e *duplicateDirError) Error() string {
@@ -173,7 +172,7 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition,
 	path := filepath.Join(ld.path, name)
 	switch {
 	case !ok:
-		d.o.Logger.Warn("directory is not a partition's, left alone", "dir", path)
+		d.o.Logger.Warn("ignoring directory: not a valid partition name", "dir", path)
 		return tp, nil
 	case suffix == deleteSuffix:
 		ld.mu.Lock()
@@ -183,7 +182,7 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition,
 	case suffix == futureSuffix:
 		return tp, d.loadFuture(ld, tp, path, judge)
 	case suffix != "":
-		d.o.Logger.Warn("directory left alone", "dir", path)
+		d.o.Logger.Warn("ignoring stray partition directory", "dir", path)
 		return tp, nil
 	}
 	id, unreadable := ReadPartitionMetadata(d.o.FS, path)
@@ -194,7 +193,7 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition,
 		return tp, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
 	}
 	if unreadable != nil {
-		id = [16]byte{} // only the judge can tell whose it may be
+		id = [16]byte{} // unknown topic ID
 	}
 	v := judge(tp, id)
 	if !v.Keep {
@@ -230,7 +229,7 @@ func (d *Dirs) loadDir(ld *logDir, name string, judge func(kafka.TopicPartition,
 	return tp, nil
 }
 
-// add makes l the log of its partition. When there is one already, that is returned, and l is let go of.
+// add registers l. If the partition already has a log, add closes l and returns the existing one.
 func (d *Dirs) add(ld *logDir, l *Log) (other *Log, ok bool) {
 	d.mu.Lock()
 	other, exists := d.logs[l.tp()]
@@ -252,7 +251,7 @@ func (d *Dirs) add(ld *logDir, l *Log) (other *Log, ok bool) {
 
 const defaultDeleteDelay = 60 * time.Second
 
-// stray renames a directory that belongs to no partition of this broker. It is never deleted by us.
+// stray renames a partition directory that is not assigned to this broker. Strays are never deleted automatically.
 func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) error {
 	to := filepath.Join(ld.path, suffixedName(tp, straySuffix))
 	d.o.Logger.Warn("stray partition directory renamed", "topic", tp.Topic, "partition", tp.Partition, "dir", path, "to", to,
@@ -263,8 +262,8 @@ func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) e
 	return d.o.FS.SyncDir(ld.path)
 }
 
-// Delete takes a partition's log away: it is closed, its directory renamed, and deleted after file.delete.delay.ms
-// by Housekeep, or by the next process. A partition without a log is not an error.
+// Delete closes the log of tp, if any, and renames its directory. Housekeep removes it after file.delete.delay.ms, or
+// after a restart.
 func (d *Dirs) Delete(tp kafka.TopicPartition) error {
 	d.mu.Lock()
 	l, ok := d.logs[tp]
@@ -287,10 +286,10 @@ func (d *Dirs) Delete(tp kafka.TopicPartition) error {
 	ld.mu.Lock()
 	ld.pending = append(ld.pending, pendingDelete{to, d.o.Now().Add(delay)})
 	ld.mu.Unlock()
-	return nil // the checkpoints lose it when they are written next, all that go together at once
+	return nil // the next checkpoint write drops its entries
 }
 
-// renameAway closes the log, without the care of a clean stop, and renames its directory.
+// renameAway closes the log without flushing and renames its directory.
 func (l *Log) renameAway(to string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -311,8 +310,8 @@ func (l *Log) renameAway(to string) error {
 	return nil
 }
 
-// Housekeep does what is due: deletes files and directories whose delay has passed, or that lie where there is little
-// room left, and flushes by flush.ms.
+// Housekeep enforces flush.ms and removes files whose deletion delay has passed. It skips the delay when disk space is
+// low.
 func (d *Dirs) Housekeep(now time.Time) {
 	for _, l := range d.everyLog() {
 		if d.dirOf(l).pressed.Load() {
@@ -320,7 +319,7 @@ func (d *Dirs) Housekeep(now time.Time) {
 		} else {
 			l.DeleteDue(now)
 		}
-		_ = l.FlushDue(now) // an error has taken the directory offline
+		_ = l.FlushDue(now) // an error takes the directory offline
 	}
 	for _, ld := range d.dirs {
 		due := now
@@ -329,13 +328,13 @@ func (d *Dirs) Housekeep(now time.Time) {
 		}
 		for _, p := range ld.takeDue(due) {
 			if err := d.o.FS.RemoveAll(p.path); err != nil {
-				d.o.Logger.Warn("directory not deleted, the next start tries again", "dir", p.path, "cause", err)
+				d.o.Logger.Warn("failed to delete directory; will retry after restart", "dir", p.path, "cause", err)
 			}
 		}
 	}
 }
 
-// farAhead is later than any file's deletion is due.
+// farAhead is added to the current time to make pending deletions due.
 const farAhead = 2 * 365 * 24 * time.Hour
 
 func (ld *logDir) takeDue(now time.Time) []pendingDelete {
@@ -356,7 +355,7 @@ func (ld *logDir) takeDue(now time.Time) []pendingDelete {
 	return due
 }
 
-// ExpireProducers forgets expired producers in every log. It returns how many.
+// ExpireProducers removes expired producers from every log and returns their number.
 func (d *Dirs) ExpireProducers() int {
 	n := 0
 	for _, l := range d.Logs() {

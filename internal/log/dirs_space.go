@@ -11,14 +11,14 @@ import (
 	"github.com/stelelog/stele/internal/log/diskspace"
 )
 
-// SetDiskLimits changes the limits of all directories; they are in force within a second.
+// SetDiskLimits changes the free-space limits of all directories. They take effect within a second.
 func (d *Dirs) SetDiskLimits(limits diskspace.Limits) {
 	for _, ld := range d.dirs {
 		ld.room.SetLimits(limits)
 	}
 }
 
-// DiskSpace describes the online directories whose volume tells how much of it is free, in the order of their paths.
+// DiskSpace returns the status of each online directory whose free space is known, sorted by path.
 func (d *Dirs) DiskSpace() []diskspace.Status {
 	var out []diskspace.Status
 	for _, ld := range d.dirs {
@@ -33,7 +33,7 @@ func (d *Dirs) DiskSpace() []diskspace.Status {
 	return out
 }
 
-// Full returns the online directories that were down to the reserve at the last WatchRoom. It does no IO.
+// Full returns the online directories that were at the reserve at the last CheckDiskSpace. It does no I/O.
 func (d *Dirs) Full() (paths []string) {
 	for _, ld := range d.dirs {
 		if ld.full.Load() && ld.failure() == nil {
@@ -43,11 +43,11 @@ func (d *Dirs) Full() (paths []string) {
 	return paths
 }
 
-// fillingLine is the least time between two lines about a directory that stays at a level.
+// diskWarningInterval is the minimum time between repeated warnings for the same disk space level.
 const fillingLine = time.Hour
 
-// CheckDiskSpace looks at the volumes, tells of those that have reached another level or stay at a high one, and says whether
-// retention should run now to make room. It is called about once a second, by one goroutine.
+// CheckDiskSpace samples free space, emits disk events, and reports whether retention should run early. Call it about
+// once a second, from one goroutine.
 func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 	d.markSizes(now, false)
 	for _, ld := range d.dirs {
@@ -58,7 +58,7 @@ func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 		ld.pressed.Store(level >= diskspace.SoftLimit)
 		ld.full.Store(level == diskspace.Reserve)
 		short = short || level >= diskspace.SoftLimit
-		// A level that a write has found first is told of here, too.
+		// Compare with the last reported level, since an append may have changed the level between samples.
 		if changed := level != ld.toldLevel; changed || level != diskspace.Plenty && now.Sub(ld.toldAt) >= fillingLine {
 			d.tellRoom(ld, ld.toldLevel, level)
 			ld.toldLevel, ld.toldAt = level, now
@@ -67,7 +67,7 @@ func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 	return short
 }
 
-// tellRoom writes the line of a directory's room.
+// reportDiskSpace emits a disk space event for ld.
 func (d *Dirs) tellRoom(ld *logDir, before, level diskspace.Level) {
 	r, ok := ld.room.Describe()
 	if !ok {
@@ -92,16 +92,16 @@ func (d *Dirs) tellRoom(ld *logDir, before, level diskspace.Level) {
 	})
 }
 
-// growthStretch is how far back the growth of topics is measured, at most twice as far.
+// growthWindow is the interval between log size samples. Growth is measured over one to two windows.
 const growthStretch = 5 * time.Minute
 
-// TopicGrowth is how fast a topic's logs in one directory grow.
+// TopicGrowth is the growth rate of a topic in one directory.
 type TopicGrowth struct {
 	Topic          string
 	BytesPerSecond float64
 }
 
-// markSizes notes every log's size now and then, for Growing; at first anew.
+// markSizes samples log sizes for Growing, once per growthWindow. first discards earlier samples.
 func (d *Dirs) markSizes(now time.Time, first bool) {
 	d.growth.Lock()
 	defer d.growth.Unlock()
@@ -119,7 +119,7 @@ func (d *Dirs) markSizes(now time.Time, first bool) {
 	}
 }
 
-// Growing lists the topics that grow fastest in the directory at path, at most so many.
+// Growing returns up to limit of the fastest-growing topics in the directory at path.
 func (d *Dirs) Growing(path string, most int) []TopicGrowth {
 	d.growth.Lock()
 	defer d.growth.Unlock()
@@ -159,8 +159,8 @@ func (d *Dirs) Growing(path string, most int) []TopicGrowth {
 	return out[:min(len(out), most)]
 }
 
-// ReleaseBallast gives up a slice of the ballast of the log directory at path, and says whether there was any. It is put
-// back when there is room.
+// ReleaseBallast frees one slice of the directory's reserve file and reports whether there was one. The file is
+// restored when space is available.
 func (d *Dirs) ReleaseBallast(path string) bool {
 	ld, ok := d.dir(path)
 	if !ok {
@@ -169,9 +169,9 @@ func (d *Dirs) ReleaseBallast(path string) bool {
 	return ld.room.Release()
 }
 
-// releaseAtStart makes room for a start on a full disk.
+// releaseAtStart shrinks the reserve file so that the broker can start on a full disk.
 func (d *Dirs) releaseAtStart(ld *logDir) {
 	if _, usable, err := d.o.FS.Usage(ld.path); err == nil && usable < diskspace.BallastSlice && diskspace.ReleaseBallast(d.o.FS, ld.path) {
-		d.o.Logger.Warn("the disk is full: part of the reserve file is given up for the start", "dir", ld.path, "usableBytes", usable)
+		d.o.Logger.Warn("disk full; released part of the reserve file to allow startup", "dir", ld.path, "usableBytes", usable)
 	}
 }

@@ -5,14 +5,14 @@ import (
 	"fmt"
 )
 
-// What errors.Is finds in the typed errors below.
+// Sentinel errors, for use with errors.Is.
 var (
 	ErrRecordListTooLarge = errors.New("record list larger than the segment size")
-	// ErrClosed says that the log was closed or deleted.
+	// ErrClosed is returned after a log is closed or deleted.
 	ErrClosed = errors.New("log is closed")
 )
 
-// OffsetOutOfRangeError says that an offset lies outside [LogStart, EndOffset].
+// OffsetOutOfRangeError reports an offset outside [LogStart, EndOffset].
 type OffsetOutOfRangeError struct {
 	Requested, LogStart, EndOffset int64
 }
@@ -21,12 +21,12 @@ func (e *OffsetOutOfRangeError) Error() string {
 	return fmt.Sprintf("offset %d is out of range [%d, %d]", e.Requested, e.LogStart, e.EndOffset)
 }
 
-// StorageError says that the disk refused. What was asked for did not happen.
+// StorageError reports an operation that failed with an I/O error.
 type StorageError struct {
 	Dir, Op string
 	Err     error
-	// Offline says that the whole log directory has become unusable. When false the operation was taken back and
-	// may be tried again: a full disk, for example.
+	// Offline is set if the whole log directory has failed. Otherwise, as on a full disk, the operation was rolled back
+	// and may be retried.
 	Offline bool
 }
 
@@ -36,8 +36,7 @@ func (e *StorageError) Error() string {
 
 func (e *StorageError) Unwrap() error { return e.Err }
 
-// CorruptError says that this one log is unusable: an invariant is broken, or bytes below the recovery point are
-// not what was written.
+// CorruptError reports that a single log is unusable: an invariant is violated or flushed data is corrupt.
 type CorruptError struct {
 	Dir, Segment string
 	Offset       int64
@@ -50,8 +49,8 @@ func (e *CorruptError) Error() string {
 
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// UnexpectedOffsetError says that a batch does not continue the log: its base offset lies below the end offset,
-// or a caller that gives offsets itself gave the wrong one.
+// UnexpectedOffsetError reports a batch below the log end offset, or a mismatch with the offset that the caller
+// expected.
 type UnexpectedOffsetError struct {
 	Expected, Got int64
 }
@@ -60,7 +59,7 @@ func (e *UnexpectedOffsetError) Error() string {
 	return fmt.Sprintf("batch at offset %d does not continue the log at %d", e.Got, e.Expected)
 }
 
-// UnexpectedEpochError says that a batch's leader epoch is lower than the log's latest.
+// UnexpectedEpochError reports a leader epoch lower than the log's latest.
 type UnexpectedEpochError struct {
 	Latest, Got int32
 	Offset      int64
@@ -70,7 +69,7 @@ func (e *UnexpectedEpochError) Error() string {
 	return fmt.Sprintf("batch at offset %d has leader epoch %d, the log is at %d", e.Offset, e.Got, e.Latest)
 }
 
-// RecordListTooLargeError says that a batch is larger than segment.bytes.
+// RecordListTooLargeError reports a batch larger than segment.bytes.
 type RecordListTooLargeError struct {
 	Size, SegmentBytes int
 }

@@ -8,32 +8,32 @@ import (
 	"github.com/stelelog/stele/internal/ledger"
 )
 
-// EventKind is a kind of event in the life of a log that changes a position or loses something.
+// EventKind is the type of an Event.
 type EventKind int
 
-// The kinds of event.
+// Event kinds, with the meaning of the Event fields for each.
 const (
-	EventTruncated       EventKind = iota // end offset moved back: From the old, To the new one
-	EventStartedAt                        // everything dropped, the log starts over at To
-	EventLogStartMoved                    // From, To
-	EventRecovered                        // at open: Bytes were cut off the end, which is To; From is higher when checkpoints had seen more
-	EventRebuilt                          // a lost or damaged index, snapshot or checkpoint was rebuilt (Cause says which)
+	EventTruncated       EventKind = iota // From and To are the old and new log end offsets
+	EventStartedAt                        // the log was fully truncated and restarts at To
+	EventLogStartMoved                    // From and To are the old and new log start offsets
+	EventRecovered                        // recovery dropped Bytes; the log ends at To, checkpoints reached From
+	EventRebuilt                          // Cause names the rebuilt index, snapshot or checkpoint
 	EventSegmentRolled                    // To is the new segment's base offset
-	EventSegmentsDeleted                  // From, To: the offsets that went
-	EventAppendTakenBack                  // a failed append was cut off again; To is the end offset
+	EventSegmentsDeleted                  // offsets [From, To) were deleted
+	EventAppendTakenBack                  // a failed append was rolled back to offset To
 	EventOffline                          // the log's directory failed
-	EventHeldByFuture                     // a segment at From is kept by a timestamp in the future
-	EventCleaned                          // compaction went over the log: From, To: the offsets that were dirty; Bytes it saved
-	EventLost                             // this log alone cannot be used any more: From, To: its end offset; Cause says what is damaged
-	EventUncleanable                      // compaction of this log has stopped: it cannot read what is at From
+	EventHeldByFuture                     // a future timestamp blocks retention of the segment at From
+	EventCleaned                          // offsets [From, To) were compacted, saving Bytes
+	EventLost                             // the log, ending at To, is corrupt; see Cause
+	EventUncleanable                      // compaction stopped at corrupt data at From
 )
 
-var eventNames = [...]string{"log truncated", "log started over", "log start moved", "log recovered", "log file rebuilt",
-	"segment rolled", "segments deleted", "append taken back", "log directory failed", "segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable"}
+var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered", "log file rebuilt",
+	"segment rolled", "segments deleted", "append rolled back", "log directory failed", "segment retention blocked by a future timestamp", "log cleaned", "log lost", "log not cleanable"}
 
 func (k EventKind) String() string { return eventNames[k] }
 
-// Event is one such change, with all that is needed to explain it.
+// Event describes a change to a log's offsets, files or health.
 type Event struct {
 	Kind      EventKind
 	Topic     string

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// Flush makes everything appended so far durable and raises the recovery point to the end offset. Appends may go on
-// meanwhile. An error takes the directory offline.
+// Flush syncs all appended data and advances the recovery point, without blocking appends. An error takes the directory
+// offline.
 func (l *Log) Flush() error {
 	return l.flushView(func(v *View) int64 { return v.EndOffset })
 }
 
-// flushSealed makes all segments but the last durable, with their indexes and the producer snapshot that the last
-// one begins with, and raises the recovery point to the last one's base.
+// flushSealed syncs the sealed segments with their indexes and producer snapshots, and advances the recovery point to
+// the active segment's base.
 func (l *Log) flushSealed() error {
 	return l.flushView(func(v *View) int64 { return v.list.last().base })
 }
@@ -40,7 +40,7 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	defer l.mu.Unlock()
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) && (l.truncations != truncations || l.closed || l.o.Dir != dir) {
-			return nil // it went while we looked
+			return nil // truncated or deleted concurrently
 		}
 		return l.offline("flush", err)
 	}
@@ -58,15 +58,15 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	return nil
 }
 
-// SetOnFlushed puts another function in the place of Options.OnFlushed.
+// SetOnFlushed replaces Options.OnFlushed.
 func (l *Log) SetOnFlushed(f func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.onFlushed = f
 }
 
-// flushLater holds acknowledgements from offset from on, and has the log flushed in the background: once for all that is
-// appended until the flush begins. mu is held.
+// flushLater withholds acknowledgements at and above from, and starts a background flush unless one is running. The
+// caller holds mu.
 func (l *Log) flushLater(from int64) {
 	if l.heldFrom < 0 {
 		l.heldFrom = from
@@ -82,10 +82,10 @@ func (l *Log) flushLater(from int64) {
 	go l.flushHeld()
 }
 
-// held says whether the record at offset waits for a flush. mu is held.
+// held reports whether offset awaits a deferred flush. The caller holds mu.
 func (l *Log) held(offset int64) bool { return l.heldFrom >= 0 && l.heldFrom <= offset }
 
-// flushHeld flushes until nothing is held any more.
+// flushHeld flushes until no append awaits a flush.
 func (l *Log) flushHeld() {
 	for more := true; more; {
 		if l.o.FlushSlots != nil {
@@ -106,7 +106,7 @@ func (l *Log) flushHeld() {
 	}
 }
 
-// flushLocked is Flush for the writer itself. mu is held.
+// flushLocked is like Flush, but the caller holds mu.
 func (l *Log) flushLocked() error {
 	// The writer's state may be ahead of the published view.
 	v := &View{EndOffset: l.leo, log: l, list: l.list, active: l.active}
@@ -120,8 +120,8 @@ func (l *Log) flushLocked() error {
 	return nil
 }
 
-// syncFound makes the end durable that an unclean start has found, before anything is appended to it: what a killed
-// process had cut off, and not synced, would otherwise come back with a loss of power, at offsets that are given anew.
+// syncFound syncs the log's tail before the first append after an unclean shutdown. Otherwise power loss could undo the
+// previous process's unsynced truncation and resurrect records at reused offsets.
 func (l *Log) syncFound() error {
 	if !l.foundUnsynced {
 		return nil
@@ -137,8 +137,8 @@ func (l *Log) syncFound() error {
 	return nil
 }
 
-// syncView syncs what lies between the recovery point and target. The last segment's indexes are not synced: a
-// crash makes recovery rebuild them from the segment.
+// syncView syncs the segments between the recovery point and target. It skips the active segment's indexes, which
+// recovery rebuilds.
 func (l *Log) syncView(v *View, dir string, dirDirty bool, target int64) error {
 	point := l.recoveryPoint.Load()
 	last := len(v.list.segs) - 1
@@ -148,8 +148,8 @@ func (l *Log) syncView(v *View, dir string, dirDirty bool, target int64) error {
 		}
 	}
 	for i, s := range v.list.segs {
-		// A segment that ends at the recovery point was synced while it was the last one; its indexes and the
-		// snapshot after it were not.
+		// Include a segment that ends exactly at the recovery point: its data is synced, but its indexes and the
+		// following snapshot are not.
 		if i != last && v.list.segs[i+1].base < point || s.base >= target && !(i == last && target == v.EndOffset) {
 			continue
 		}
@@ -187,7 +187,7 @@ func (l *Log) syncIndexes(dir string, base int64) error {
 	return nil
 }
 
-// syncFile syncs a file by name; one that is not there needs none.
+// syncFile syncs the file at path, if it exists.
 func (l *Log) syncFile(path string) error {
 	f, err := l.o.FS.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -203,20 +203,20 @@ func (l *Log) syncFile(path string) error {
 	return f.Close()
 }
 
-// queueSync has the sealed segments synced in the background, once however many rolls there were. mu is held.
+// queueSync schedules a background flush of the sealed segments, unless one is queued. The caller holds mu.
 func (l *Log) queueSync() {
 	if l.syncQueued {
 		return
 	}
 	if l.o.Background == nil {
-		return // whoever has no background calls Flush, or relies on recovery
+		return // the owner calls Flush or relies on recovery
 	}
 	l.syncQueued = true
 	l.o.Background(func() {
 		l.mu.Lock()
 		l.syncQueued = false
 		l.mu.Unlock()
-		_ = l.flushSealed() // an error has taken the directory offline
+		_ = l.flushSealed() // an error takes the directory offline
 	})
 }
 
@@ -232,9 +232,8 @@ func (l *Log) FlushDue(now time.Time) error {
 	return l.Flush()
 }
 
-// Close stops the log cleanly: everything is durable, the producer state is in a snapshot at the end offset,
-// indexes have their true size. Views that are still held stay readable. A log that has failed is closed without
-// all that, and its error is returned. Closing again does nothing.
+// Close flushes the log, writes its indexes and a producer snapshot, and closes it. Existing views stay readable. A
+// failed log is closed without writing, and its error is returned. Close is idempotent.
 func (l *Log) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -249,8 +248,8 @@ func (l *Log) Close() error {
 	return err
 }
 
-// closesAsIs says whether a clean stop finds nothing to write: nothing has happened since a clean start, or ever. An epoch
-// that began and has no batch yet is dropped by the next start anyway.
+// closesAsIs reports whether Close has nothing to write, because the log is unchanged since a clean load or was never
+// written. A new leader epoch without batches does not count: Open would drop it.
 func (l *Log) closesAsIs() bool {
 	if l.positionsUnsaved || l.activeMeta.allocated {
 		return false
@@ -258,7 +257,7 @@ func (l *Log) closesAsIs() bool {
 	if l.loaded.list == l.list && l.loaded.leo == l.leo && l.loaded.logStart == l.logStart {
 		return true
 	}
-	// A new log's directory was made durable when it was made, and without batches there is nothing in it to lose.
+	// An empty new log was made durable when it was created.
 	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 && len(l.producers.ByID) == 0
 }
 
@@ -298,8 +297,8 @@ func (l *Log) closeClean() error {
 	return nil
 }
 
-// closeFiles lets go of the log's own references; files close when the last reader has gone. From now on View is a
-// view of nothing, whose reads say ErrClosed.
+// closeFiles drops the log's segment references; each file closes after its last reader. Reads from later views return
+// ErrClosed.
 func (l *Log) closeFiles() {
 	l.closed = true
 	l.countProducers(0)

@@ -12,42 +12,41 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Handles bounds how many files of segments are open at once: files are opened when they are used and, when there are
-// too many, those that were not used for a while are closed. The bound is exceeded only by files that are in use or have
-// lost their name. All methods may be called concurrently.
+// Handles is a bounded cache of open segment files, with CLOCK eviction. Only files that are in use or pinned may
+// exceed the limit. It is safe for concurrent use.
 type Handles struct {
 	fs    vfs.FS
 	limit int
 
 	mu   sync.Mutex
-	open []*handle // in the order of a clock, whose hand looks for what was not used since it last came by
+	open []*handle // CLOCK ring, indexed by hand
 	hand int
 
-	opened, closed atomic.Int64 // files, over time
+	opened, closed atomic.Int64 // cumulative file counts
 }
 
-// leastHandles is the least bound: a few files are needed at a time.
+// minHandles is the lowest limit, since one operation needs several files.
 const leastHandles = 16
 
-// NewHandles bounds the files of fsys.
+// NewHandles returns a cache of at most limit (at least 16) open files.
 func NewHandles(fsys vfs.FS, limit int) *Handles {
 	return &Handles{fs: fsys, limit: max(limit, leastHandles)}
 }
 
-// HandleStats are the numbers of Handles.
+// HandleStats holds the current and cumulative file counts of Handles.
 type HandleStats struct {
 	Limit, Open    int
 	Opened, Closed int64
 }
 
-// Stats are the numbers as of now.
+// Stats returns a snapshot of the statistics.
 func (hs *Handles) Stats() HandleStats {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	return HandleStats{Limit: hs.limit, Open: len(hs.open), Opened: hs.opened.Load(), Closed: hs.closed.Load()}
 }
 
-// fileKind says which of a segment's files a handle is for.
+// fileKind identifies one of a segment's files.
 type fileKind uint8
 
 const (
@@ -66,31 +65,30 @@ func (k fileKind) name(base int64) string {
 	return logName(base)
 }
 
-// handle is a file of a segment that may be closed while nobody uses it, and is opened again by name. While the file is
-// about to lose its name to another one, or has, it is held: open until Close.
+// handle is a segment file that may be closed when idle and reopened by name. It must be pinned open before the file is
+// renamed or replaced.
 type handle struct {
 	owner *Handles
-	dir   string // of the partition
+	dir   string // partition directory
 	base  int64
 	kind  fileKind
 
-	// users is how many calls use the file right now; notOpen while it is closed. Whoever makes it 0 out of notOpen, or the
-	// reverse, holds owner.mu.
+	// users counts the calls in progress, or is notOpen. Transitions to and from notOpen require owner.mu.
 	users atomic.Int32
-	file  vfs.File // while users >= 0
-	slot  int32    // in owner.open; under owner.mu, as is the next
+	file  vfs.File // valid while users >= 0
+	slot  int32    // index in owner.open; slot and pinned are guarded by owner.mu
 	held  bool
 	final atomic.Bool // set by Close
 
-	used  atomic.Bool // since the clock's hand last came by
-	dirty atomic.Bool // written to and not synced
-	// lost is why what was written may not be on disk: a sync before the file was closed failed.
+	used  atomic.Bool // CLOCK reference bit
+	dirty atomic.Bool // has unsynced writes
+	// lost is the error of a sync that failed during eviction.
 	lost atomic.Pointer[error]
 }
 
 const notOpen = -1 << 30
 
-// lazy is a file that exists, to be opened when it is used. Without Handles it is opened at once.
+// lazy returns a handle that opens an existing file on first use. If hs is nil, it opens the file immediately.
 func (hs *Handles) lazy(fsys vfs.FS, dir string, base int64, kind fileKind) (vfs.File, error) {
 	if hs == nil {
 		flag := os.O_RDONLY
@@ -104,7 +102,7 @@ func (hs *Handles) lazy(fsys vfs.FS, dir string, base int64, kind fileKind) (vfs
 	return h, nil
 }
 
-// adopt takes a file that is open. held: its name is not the one it will have.
+// adopt adds an open file to the cache. Set pinned if the file still has a temporary name.
 func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, held bool) vfs.File {
 	if hs == nil {
 		return f
@@ -117,14 +115,14 @@ func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, held
 	return h
 }
 
-// holdFile keeps a file open whose name is about to go.
+// pinFile keeps f open because it is about to be renamed or replaced.
 func holdFile(f vfs.File) {
 	if h, ok := f.(*handle); ok {
 		h.hold()
 	}
 }
 
-// nameFile says that a file which was held has its name now.
+// unpinFile makes f evictable once it has its final name.
 func nameFile(f vfs.File) {
 	if h, ok := f.(*handle); ok {
 		h.owner.mu.Lock()
@@ -133,14 +131,14 @@ func nameFile(f vfs.File) {
 	}
 }
 
-// insert puts an open handle into the clock. hs.mu is held.
+// insert adds an open handle to the ring. The caller holds hs.mu.
 func (hs *Handles) insert(h *handle) {
 	h.slot = int32(len(hs.open))
 	hs.open = append(hs.open, h)
 	hs.opened.Add(1)
 }
 
-// remove takes a handle out of the clock. hs.mu is held.
+// remove deletes a handle from the ring. The caller holds hs.mu.
 func (hs *Handles) remove(h *handle) {
 	last := hs.open[len(hs.open)-1]
 	hs.open[h.slot], last.slot = last, h.slot
@@ -149,9 +147,8 @@ func (hs *Handles) remove(h *handle) {
 	hs.closed.Add(1)
 }
 
-// makeRoom closes files until one more may be opened, or no more can be closed. Files with writes that were not synced
-// come last, since they are synced first: that those writes failed to reach the disk must not get lost with the file.
-// hs.mu is held.
+// evict closes idle files until the cache is below its limit. It prefers clean files: a dirty one must be synced first,
+// or a writeback error would go unnoticed. The caller holds hs.mu.
 func (hs *Handles) makeRoom() {
 	for len(hs.open) >= hs.limit {
 		if !hs.closeOne(false) && !hs.closeOne(true) {
@@ -177,13 +174,13 @@ func (hs *Handles) closeOne(dirtyToo bool) bool {
 		}
 		h.file.Close()
 		h.file = nil
-		hs.remove(h) // the hand stands on another now
+		hs.remove(h) // moves another handle under the hand
 		return true
 	}
 	return false
 }
 
-// take gives the open file for one call; give ends that.
+// acquire opens the file if necessary and prevents its eviction until release.
 func (h *handle) take() (vfs.File, error) {
 	for {
 		n := h.users.Load()
@@ -203,16 +200,16 @@ func (h *handle) take() (vfs.File, error) {
 	if h.final.Load() {
 		return nil, ErrClosed
 	}
-	if h.users.Load() >= 0 { // another was quicker, and only we could close it again
+	if h.users.Load() >= 0 { // opened concurrently; holding hs.mu prevents eviction
 		h.users.Add(1)
 		return h.file, nil
 	}
 	hs.makeRoom()
 	f, err := hs.openFile(h)
 	for try := 0; outOfHandles(err) && try < outOfHandlesTries; try++ {
-		// Others in this process have taken what the bound leaves them, and more.
+		// The rest of the process has exhausted the descriptor limit.
 		if !hs.closeOne(false) && !hs.closeOne(true) {
-			<-time.After(time.Millisecond) // for those to give some back
+			<-time.After(time.Millisecond) // wait for descriptors to be freed
 		}
 		f, err = hs.openFile(h)
 	}
@@ -228,8 +225,7 @@ func (h *handle) take() (vfs.File, error) {
 
 const outOfHandlesTries = 100
 
-// outOfHandles says whether an error is that this process, or the machine, has no file handles left: that passes, and
-// says nothing about a disk.
+// outOfHandles reports whether err is EMFILE or ENFILE, which are transient and not disk failures.
 func outOfHandles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }
@@ -252,7 +248,7 @@ func (h *handle) give() {
 
 func (h *handle) hold() {
 	if _, err := h.take(); err != nil {
-		return // it cannot be opened even now: whoever reads it is told
+		return // the next read reports the error
 	}
 	h.owner.mu.Lock()
 	h.held = true
@@ -260,14 +256,14 @@ func (h *handle) hold() {
 	h.give()
 }
 
-// Close ends the use of the file; calls that are under way end first.
+// Close closes the file once the calls in progress have finished.
 func (h *handle) Close() error {
 	hs := h.owner
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	h.final.Store(true)
 	if !h.users.CompareAndSwap(0, notOpen) {
-		return nil // it is closed, or the last user closes it
+		return nil // already closed, or the last user will close it
 	}
 	f := h.file
 	h.file = nil
@@ -310,7 +306,7 @@ func (h *handle) takeToWrite() (vfs.File, error) {
 	return f, err
 }
 
-// Sync is also told of a sync that failed when the file was closed for want of handles.
+// Sync also returns the error of a sync that failed during eviction.
 func (h *handle) Sync() error {
 	if err := h.lost.Load(); err != nil {
 		return *err
@@ -328,7 +324,7 @@ func (h *handle) Sync() error {
 	return nil
 }
 
-// Size looks at the file's name when it is not open.
+// Size uses Stat if the file is not open.
 func (h *handle) Size() (int64, error) {
 	if h.users.Load() < 0 {
 		info, err := h.owner.fs.Stat(h.path())
@@ -345,17 +341,17 @@ func (h *handle) Size() (int64, error) {
 	return f.Size()
 }
 
-// Name is the name that the file has while it is not held.
+// Name returns the path used to reopen the file.
 func (h *handle) Name() string { return h.path() }
 
-// OSFile lends nothing that may be closed meanwhile; Lend does.
+// OSFile returns false, because the file may be evicted at any time. Use Lend.
 func (h *handle) OSFile() (*os.File, bool) { return nil, false }
 
-// Lend lends the operating system's file until done is called.
+// Lend returns the underlying file, which stays open until done is called.
 func (h *handle) Lend() (f *os.File, done func(), ok bool) {
 	file, err := h.take()
 	if err != nil {
-		return nil, nil, false // the read that comes instead says why
+		return nil, nil, false // the fallback read reports the error
 	}
 	if f, ok = file.OSFile(); !ok {
 		h.give()

@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// ScanPartition calls fn for each batch in the directory of a partition that no process has open, in order; the batch
-// is valid during the call. Nothing is changed. Bytes that are no batch end the walk: torn says where, and is for
-// recovery to judge. Files that wait for deletion or belong to a cleaner's pass that was not finished are not read.
+// ScanPartition calls fn for each batch of a closed partition directory, in order, without modifying it. The batch is
+// valid only during the call. The scan stops at the first corrupt batch, which torn locates. It skips .deleted,
+// .cleaned and .swap files.
 func ScanPartition(fsys vfs.FS, dir string, fn func(record.Batch) error) (torn *CorruptError, err error) {
 	names, err := fileNames(fsys, dir)
 	if err != nil {
@@ -38,14 +38,14 @@ func ScanPartition(fsys vfs.FS, dir string, fn func(record.Batch) error) (torn *
 	return nil, nil
 }
 
-// OpenTransaction is a transaction that a partition holds records of and no marker.
+// OpenTransaction is a transaction with records in a partition but no end marker.
 type OpenTransaction struct {
 	ProducerID  int64
 	FirstOffset int64
 }
 
-// OpenTransactions are the undecided transactions in the directory of a partition that no process has open, by first
-// offset. It reads the newest producer snapshot and the headers of the batches after it, and changes nothing.
+// OpenTransactions returns the ongoing transactions of a closed partition directory, sorted by first offset. It reads
+// the latest producer snapshot and the batch headers after it, and modifies nothing.
 func OpenTransactions(fsys vfs.FS, dir string) ([]OpenTransaction, error) {
 	names, err := fileNames(fsys, dir)
 	if err != nil {
@@ -88,8 +88,7 @@ func OpenTransactions(fsys vfs.FS, dir string) ([]OpenTransaction, error) {
 	return open, nil
 }
 
-// feedProducers lets p follow the batches of a segment from offset from on. Where the index says nonsense, all of the
-// segment is read.
+// feedProducers applies a segment's batches at or above from to p. If the index is corrupt, it scans the whole segment.
 func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table) error {
 	f, err := fsys.OpenFile(filepath.Join(dir, logName(base)), os.O_RDONLY, 0)
 	if err != nil {
@@ -118,7 +117,7 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table)
 	for pos := start; ; {
 		b, err := r.header(pos)
 		if err == io.EOF || errors.Is(err, errTorn) {
-			return nil // what is torn recovery cuts
+			return nil // recovery will truncate a torn tail
 		}
 		if err != nil {
 			return err
@@ -136,7 +135,7 @@ func feedProducers(fsys vfs.FS, dir string, base, from int64, p *producer.Table)
 	}
 }
 
-// wholeBatchAt says whether an undamaged batch begins at that position.
+// wholeBatchAt reports whether a valid batch starts at pos.
 func wholeBatchAt(f vfs.File, pos, size int64) bool {
 	r := newHeaderReader(f, size)
 	defer r.close()
@@ -148,13 +147,13 @@ func wholeBatchAt(f vfs.File, pos, size int64) bool {
 	return err == nil && b.VerifyCRC() == nil
 }
 
-// ParseCheckpoint reads a checkpoint file of a data directory: an offset for each partition.
+// ParseCheckpoint decodes an offset checkpoint file.
 func ParseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	return parseCheckpoint(data)
 }
 
-// ParsePartitionDir is the partition that a directory of that name holds; ok is false where the name is none, or that
-// of a log that waits for deletion, stands apart, or is a future copy.
+// ParsePartitionDir parses a partition directory name. It returns false for invalid names and for -delete, -stray and
+// -future directories.
 func ParsePartitionDir(name string) (tp kafka.TopicPartition, ok bool) {
 	tp, suffix, ok := parseDirName(name)
 	return tp, ok && suffix == ""

@@ -1,8 +1,34 @@
-// Package log stores partitions: segments of record batches with their indexes, producer state, leader epochs,
-// recovery after a crash, and retention, in Kafka's own file formats.
+// Package log stores partitions in Kafka's on-disk format: segments, indexes, producer state and leader epochs, with
+// crash recovery, retention and compaction.
 //
-// One writer at a time changes a log; any number of readers use immutable views of it that are published with one
-// atomic store. Everything but the .log files can be lost and is rebuilt.
+// Start with [Log.AppendAsLeader], [View.Read] and [Open]. [Dirs] manages all logs of a broker.
+//
+// # Invariants
+//   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
+//     after truncation or deletion.
+//   - Data between the log start offset and the recovery point is durable.
+//   - A leader epoch is checkpointed before its first batch is written.
+//   - Checkpoints lowered by a truncation are durable before the next append.
+//   - Indexes, producer snapshots and the epoch checkpoint can be rebuilt from the .log files.
+//
+// # Lock order
+//
+// Locks are acquired from left to right, and never two Log.mu at once:
+//
+//	Cleaner.mu -> Log.mu -> logDir.writeMu -> Dirs.mu or logDir.mu
+//	Log.mu -> Handles.mu
+//	Dirs.growth -> Dirs.mu
+//	Dirs.choosing -> logDir.mu
+//
+// Dirs.mu, logDir.mu and Handles.mu are leaf locks. Checkpoint writers read logs through atomics only, so they can run
+// under a Log.mu. Readers acquire Log.mu only to report an I/O error.
+//
+// # Callbacks
+//   - Options.OnEvent, OnOffline, SavePositions, Background and Flush, and DirsOptions.OnEvent, run with Log.mu held
+//     (or inside Open, before the log is shared). They must not call methods that lock the log.
+//   - DirsOptions.Background runs with Log.mu and possibly Dirs.mu held. It must only queue its task.
+//   - Options.OnFlushed and Scanned, DirsOptions.OnOffline, and the functions passed to Dirs.Load and Dirs.Promote run
+//     with none of this package's locks held.
 package log
 
 import (
@@ -22,55 +48,55 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Options say which log to open, and how. FS and Dir are required.
+// Options configures Open. FS and Dir are required.
 type Options struct {
 	FS        vfs.FS
-	Dir       string // the partition's directory, <log dir>/<topic>-<partition>; created if it does not exist
+	Dir       string // <log dir>/<topic>-<partition>; created if missing
 	Topic     string
 	Partition int32
-	// TopicID is written to partition.metadata when that file does not exist; all zero: none.
+	// TopicID, if not zero, is written to partition.metadata or checked against it.
 	TopicID [16]byte
 	Config  Config
 
-	// RecoveryPoint, LogStart and HighWatermark are what the checkpoints said; -1: nothing. A recovery point of 0
-	// says that nothing is known to be synced, -1 that it is not known what is.
+	// RecoveryPoint, LogStart and HighWatermark are the checkpointed offsets, or -1 if unknown. A recovery point of 0
+	// means that the log was never flushed.
 	RecoveryPoint, LogStart, HighWatermark int64
-	// CleanedTo is the cleaner's checkpoint: below it no record has a newer one there. At or below the log start it says
-	// nothing.
+	// CleanedTo is the cleaner checkpoint, the first dirty offset. It has no effect at or below the log start offset.
 	CleanedTo int64
-	// identified says that TopicID was read from partition.metadata.
+	// identified is set if TopicID was read from partition.metadata.
 	identified bool
-	// Clean says that the last stop was clean: segments need no scan.
+	// Clean is set after a clean shutdown, and skips recovery.
 	Clean bool
 
 	Now    func() time.Time // nil: time.Now
 	Logger *slog.Logger     // nil: slog.Default()
-	// OnEvent hears of every event, on the goroutine that caused it, which may hold the log's lock.
+	// OnEvent is called synchronously for each event, possibly with Log.mu held.
 	OnEvent func(Event)
-	// OnOffline hears once that the log's directory must go offline.
+	// OnOffline is called once, with Log.mu held, when an I/O error requires taking the directory offline.
 	OnOffline func(*StorageError)
-	// SavePositions makes the checkpoints of the directory durable. It is called when the
-	// end went below one of them or the log start was raised, before anything builds on it, with the log locked.
+	// SavePositions durably writes the directory's checkpoints. It is called with Log.mu held, before any further
+	// append, when the log is truncated below a checkpoint or its start offset advances.
 	SavePositions func() error
-	// Producers counts what this log remembers together with others; nil: nobody does, and there is no limit.
+	// Producers counts producers across logs, for producer.id.max.count. nil disables the limit.
 	Producers *ProducerTotal
-	// Handles bounds the open files of this log together with others'; nil: each segment's file is open all the time.
+	// Handles is the shared file cache. If nil, all segment files stay open.
 	Handles *Handles
-	// room admits clients' writes; nil: all.
+	// space throttles or rejects writes when disk space is low. nil admits all writes.
 	room *diskspace.Monitor
-	// Background runs work that an append leaves behind: syncing sealed segments. nil: on the spot.
+	// Background queues the flush of sealed segments after a roll. If nil, they are synced by the next Flush.
 	Background func(func())
-	// OnFlushed hears that a flush which appends had left to the background has moved View.AckEnd, or has failed. It is
-	// called without locks. See SetOnFlushed.
+	// OnFlushed is called, with no locks held, after a deferred flush advances View.AckEnd or fails.
 	OnFlushed func(error)
-	// Scanned hears how many more bytes recovery has read and checked; it may be called concurrently with other logs'.
+	// Scanned is called with the number of bytes recovered since the last call. Different logs may call it
+	// concurrently.
 	Scanned func(bytes int64)
-	// Flush runs such a flush; nil: a goroutine of its own. FlushSlots bounds how many are under way at once with others.
+	// Flush schedules a deferred flush; nil starts a goroutine. FlushSlots is a semaphore that limits such flushes
+	// across logs.
 	Flush      func(func())
 	FlushSlots chan struct{}
 }
 
-// Log is one partition's log. All methods may be called concurrently; those that change it wait for each other.
+// Log is the log of one partition. It is safe for concurrent use; writes are serialized.
 type Log struct {
 	o      Options
 	logDir string // the log directory that holds o.Dir
@@ -80,69 +106,69 @@ type Log struct {
 	recoveryPoint  atomic.Int64 // everything below is on disk; written under mu
 	cleanedTo      atomic.Int64 // the cleaner's checkpoint, -1 none
 	cleaningPaused atomic.Bool
-	retiring       atomic.Bool // the oldest segments are on their way out: what tells the log start may be lost
+	retiring       atomic.Bool // segment deletion is not yet durable; keep checkpointing logStart
 
-	broken atomic.Pointer[error] // failed, for readers
+	broken atomic.Pointer[error] // copy of failed for lock-free readers
 
 	mu     sync.Mutex
 	failed error // set once, by fail; no more writes
 	closed bool
 
 	list       *segmentList
-	active     segmentState // of the last segment
-	sealedSize int64        // bytes in the others
+	active     segmentState // state of the active segment
+	sealedSize int64        // total bytes of the sealed segments
 	activeMeta activeMeta
 
-	producersEvicted time.Time // of the last scan by evictIdleProducers
+	producersEvicted time.Time // time of the last evictIdleProducers scan
 	rollbackLines    quota.LogLimiter
 
 	logStart, leo, hw int64
-	hwPeak            int64 // no checkpoint has a higher high watermark, once positions are saved
+	hwPeak            int64 // upper bound on the checkpointed high watermark
 	epochs            epoch.Cache
-	epochsStale       bool // the checkpoint file does not hold epochs yet
+	epochsStale       bool // epochs differs from the checkpoint file
 	producers         producer.Table
-	guards            map[int64]*guard // of transactions that are being verified, by producer id
-	producerCount     atomic.Int32     // len of producers, for readers
-	oldestTxn         atomic.Int64     // when the producer of the open transaction that is silent for longest was last heard of, ms; 0: none is open
+	guards            map[int64]*guard // pending transaction verifications, by producer ID
+	producerCount     atomic.Int32     // size of producers, for lock-free readers
+	oldestTxn         atomic.Int64     // cached result of OldestTxn; 0 if none
 	snapshotAt        int64            // offset of the newest producer snapshot, -1: none
 	positionsUnsaved  bool             // the checkpoints must be written before the next append
 	loadStart         int64            // the log start while the log is being loaded
-	foundUnsynced     bool             // a killed process left the files like this: its last truncation may not be on disk
-	// dirChanges counts what was done to the names in the directory, and dirSynced is how much of that is durable: a
-	// flush outside the lock must not hide from one inside it what is yet to be synced.
+	foundUnsynced     bool             // the previous process may not have synced its last truncation
+	// dirChanges counts directory entry changes, and dirSynced those known to be durable. Unlike a dirty flag, counters
+	// stay correct when a flush runs outside mu.
 	dirChanges, dirSynced int
 	lastFlush             time.Time
-	heldFrom              int64 // from here on nothing is acknowledged before a flush, -1: there is no such offset
-	flushing              bool  // such a flush is under way
+	heldFrom              int64 // first offset awaiting a deferred flush, or -1
+	flushing              bool  // a deferred flush is running
 	onFlushed             func(error)
-	truncations           int // counts them, so that a flush outside the lock notices one
+	truncations           int // lets flushes and the cleaner detect a concurrent truncation
 	pendingDeletes        []pendingDelete
-	largestHeld           int64 // base of the segment last reported as held by a future timestamp
+	largestHeld           int64 // segment base of the last EventHeldByFuture
 	batches               []batchInfo
 	syncQueued            bool
 
-	names   []string    // of the files in the directory while the log is being opened, nil when they may be others
-	wasCopy bool        // its directory has the mark of a copy
-	loaded  loadedState // what a clean start found, all of it on disk
-	// sizeMarked and sizeBefore are the sizes at the last two marks of Dirs.markSizes, under its lock.
+	names   []string    // directory listing cached during Open; nil when stale
+	wasCopy bool        // Open found futureMarker in the directory
+	loaded  loadedState // durable state after a clean load
+	// sizeMarked and sizeBefore are the last two samples of Dirs.markSizes, guarded by Dirs.growth.
 	sizeMarked, sizeBefore int64
 }
 
-// loadedState is what makes a log differ from its files.
+// loadedState lets Close detect that a log is unchanged since it was opened.
 type loadedState struct {
-	list          *segmentList // nil: the files are behind
+	list          *segmentList // nil if the files are out of date
 	leo, logStart int64
 }
 
-// activeMeta is what the writer alone needs to know about the last segment.
+// activeMeta is the writer-only state of the active segment.
 type activeMeta struct {
 	created         time.Time
 	jitterMs        int64
 	firstTimestamp  int64 // maxTimestamp of the first batch, -1 unknown or none
 	sinceIndexEntry int64 // bytes
-	// entries that the index files do not hold yet
+	// Number of entries already in each index file; -1 if the file must be rewritten.
 	offsetsWritten, timesWritten, txnsWritten int
-	allocated                                 bool // the file may be longer than the segment
+	allocated                                 bool // the file is preallocated
 }
 
 // pendingDelete is a file that was renamed .deleted.
@@ -153,27 +179,27 @@ type pendingDelete struct {
 
 func (l *Log) now() time.Time { return l.o.Now() }
 
-// Topic, Partition and Dir say which log this is.
+// Topic returns the topic name.
 func (l *Log) Topic() string    { return l.o.Topic }
 func (l *Log) Partition() int32 { return l.o.Partition }
 
-// Dir is the partition's directory. It changes when the log is renamed.
+// Dir returns the partition directory. It changes when the log is renamed.
 func (l *Log) Dir() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.o.Dir
 }
 
-// LogDir is the log directory that the partition's directory is in.
+// LogDir returns the parent log directory.
 func (l *Log) LogDir() string { return l.logDir }
 
-// PauseCleaning keeps the cleaner away from the log, or lets it come again.
+// PauseCleaning pauses or resumes compaction of the log.
 func (l *Log) PauseCleaning(pause bool) { l.cleaningPaused.Store(pause) }
 
-// Config is the configuration in force.
+// Config returns the current configuration.
 func (l *Log) Config() Config { return *l.config.Load() }
 
-// SetConfig puts c in force: for the next append, roll or retention pass.
+// SetConfig applies c from the next append, roll or retention pass.
 func (l *Log) SetConfig(c Config) {
 	c = c.complete()
 	same := lastConfig.Load()
@@ -184,11 +210,10 @@ func (l *Log) SetConfig(c Config) {
 	l.config.Store(same)
 }
 
-// lastConfig is what SetConfig got last: the logs of a topic, and often all, share one.
+// lastConfig interns the most recent Config, so that logs with equal settings share one allocation.
 var lastConfig atomic.Pointer[Config]
 
-// View is the log at this instant. The caller must Release it. It stays valid, and readable, whatever happens to
-// the log.
+// View returns a snapshot of the log that survives truncation, deletion and Close. The caller must Release it.
 func (l *Log) View() *View {
 	for {
 		if v := l.cur.Load(); v.acquire() {
@@ -197,7 +222,7 @@ func (l *Log) View() *View {
 	}
 }
 
-// publish makes the writer's state what readers see. mu is held.
+// publish exposes the writer's state to readers as a new View. The caller holds mu.
 func (l *Log) publish() {
 	v := &View{
 		LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
@@ -225,8 +250,8 @@ func (l *Log) lastStableOffset() int64 {
 	return l.hw
 }
 
-// SetHighWatermark moves the high watermark to hw, or as near as log start and end offset allow. It may move it
-// back, as a follower that was truncated must.
+// SetHighWatermark sets the high watermark, clamped to the log start and end offsets. It may decrease, as on a
+// truncated follower.
 func (l *Log) SetHighWatermark(hw int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -243,9 +268,8 @@ func (l *Log) setHighWatermark(hw int64) {
 	l.producers.Replicated(hw)
 }
 
-// BecomeLeader notes that leader epoch e begins at the end offset, and returns that. The entry is durable before
-// the first batch of the epoch is written, not before this returns: taking over ten thousand partitions must not
-// take ten thousand syncs.
+// BecomeLeader starts leader epoch e at the log end offset and returns the epoch's start offset. The checkpoint is
+// synced lazily, before the epoch's first batch, so that a mass failover does not cost one sync per partition.
 func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -267,7 +291,8 @@ func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {
 	return last.StartOffset, nil
 }
 
-// SyncEpochs makes the epoch checkpoint durable now, so that the next append need not. Errors are an append's.
+// SyncEpochs syncs the leader epoch checkpoint ahead of the next append. It returns the same storage errors as an
+// append.
 func (l *Log) SyncEpochs() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -277,7 +302,7 @@ func (l *Log) SyncEpochs() error {
 	return l.assignEpochs(nil)
 }
 
-// usable is why the log cannot be written, or nil. mu is held.
+// usable returns an error if the log has failed or is closed. The caller holds mu.
 func (l *Log) usable() error {
 	if l.failed != nil {
 		return l.failed
@@ -288,14 +313,14 @@ func (l *Log) usable() error {
 	return nil
 }
 
-// Err is why the log can no longer be used: a *StorageError or *CorruptError, or nil.
+// Err returns the *StorageError or *CorruptError that failed the log, or nil.
 func (l *Log) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.failed
 }
 
-// MarkOffline ends all writing and reading because the log's directory has failed elsewhere.
+// MarkOffline fails the log because its directory went offline.
 func (l *Log) MarkOffline(cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -304,13 +329,13 @@ func (l *Log) MarkOffline(cause error) {
 	}
 }
 
-// fail ends all use of the log. mu is held.
+// fail makes all further reads and writes return err. The caller holds mu.
 func (l *Log) fail(err error) {
 	l.failed = err
 	l.broken.Store(&err)
 }
 
-// offline takes the directory offline: what is on disk is no longer known. mu is held.
+// offline fails the log after an I/O error and calls OnOffline. The caller holds mu.
 func (l *Log) offline(op string, err error) error {
 	se := &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err, Offline: true}
 	if l.failed == nil {
@@ -323,22 +348,22 @@ func (l *Log) offline(op string, err error) error {
 	return se
 }
 
-// corrupt makes this log alone unusable. mu is held.
+// corrupt fails this log but not its directory. The caller holds mu.
 func (l *Log) corrupt(offset int64, err error) error {
 	ce := &CorruptError{Dir: l.o.Dir, Segment: logName(l.list.last().base), Offset: offset, Err: err}
 	l.lose(ce)
 	return ce
 }
 
-// MarkLost makes this log alone unusable, for the damage that a reader has met: what lies below the recovery point is neither
-// cut nor passed over. It says so once.
+// MarkLost fails this log because a reader found corruption. Flushed data is never silently truncated or skipped. Only
+// the first call emits an event.
 func (l *Log) MarkLost(damage *CorruptError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lose(damage)
 }
 
-// lose is MarkLost. mu is held.
+// lose is like MarkLost, but the caller holds mu.
 func (l *Log) lose(damage *CorruptError) {
 	if l.failed == nil && !l.closed {
 		l.fail(damage)
@@ -346,7 +371,7 @@ func (l *Log) lose(damage *CorruptError) {
 	}
 }
 
-// refused is the error of an operation that failed and was taken back.
+// retriableError returns the error of an operation that failed and was rolled back.
 func (l *Log) refused(op string, err error) error {
 	return &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err}
 }
@@ -362,24 +387,24 @@ func (l *Log) event(e Event) {
 	}
 }
 
-// RecoveryPoint is the offset below which everything is known to be on disk.
+// RecoveryPoint returns the offset below which the log is durable.
 func (l *Log) RecoveryPoint() int64 { return l.recoveryPoint.Load() }
 
-// Size is the log's size in bytes.
+// Size returns the log's size in bytes, excluding indexes.
 func (l *Log) Size() int64 {
 	v := l.View()
 	defer v.Release()
 	return v.Size
 }
 
-// SegmentCount is the number of segments.
+// SegmentCount returns the number of segments.
 func (l *Log) SegmentCount() int {
 	v := l.View()
 	defer v.Release()
 	return len(v.list.segs)
 }
 
-// persistEpochs writes the epoch checkpoint if it does not hold the cache. mu is held.
+// persistEpochs writes the leader epoch checkpoint if it is stale. The caller holds mu.
 func (l *Log) persistEpochs() error {
 	if !l.epochsStale {
 		return nil

@@ -15,10 +15,9 @@ import (
 // PartitionMetadataName is the file in a partition's directory that holds the topic id.
 const PartitionMetadataName = "partition.metadata"
 
-// errNoTopicID says that a partition.metadata has the zero id.
 var errNoTopicID = errors.New(PartitionMetadataName + ": topic id is zero")
 
-// ErrInconsistentTopicID says that a directory belongs to another topic of the same name.
+// ErrInconsistentTopicID means that a directory belongs to another topic with the same name.
 var ErrInconsistentTopicID = errors.New("directory belongs to another topic id")
 
 func formatPartitionMetadata(id [16]byte) []byte {
@@ -57,13 +56,13 @@ func ReadPartitionMetadata(fsys vfs.FS, dir string) ([16]byte, error) {
 	return parsePartitionMetadata(data)
 }
 
-// diskFailed says whether an error of ReadPartitionMetadata is the disk's: it tells nothing of what the file says.
+// diskFailed reports whether ReadPartitionMetadata hit an I/O error, rather than a missing or malformed file.
 func diskFailed(err error) bool {
 	var pe *fs.PathError
 	return errors.As(err, &pe) && !isNotExist(err)
 }
 
-// ensurePartitionMetadata writes the topic id, or compares it with what is written.
+// ensurePartitionMetadata writes partition.metadata if it is missing, and otherwise checks its topic ID.
 func ensurePartitionMetadata(fsys vfs.FS, dir string, id [16]byte) error {
 	have, err := ReadPartitionMetadata(fsys, dir)
 	switch {
@@ -79,9 +78,9 @@ func ensurePartitionMetadata(fsys vfs.FS, dir string, id [16]byte) error {
 	return nil
 }
 
-// checkUnidentified answers a *CorruptError when dir, whose topic id could not be read because of cause, holds records, or has:
-// a crash does not leave that (the id is on disk before the first record), so they may be those of the topic with id,
-// or of an older one of its name. Without records it answers nil; an IO error is a *StorageError.
+// checkUnidentified returns a *CorruptError if dir, whose topic ID is unreadable, has ever held records. A crash cannot
+// cause that state, because the ID is synced before the first append, and the records may belong to an older topic with
+// the same name. I/O errors are returned as *StorageError.
 func checkUnidentified(fsys vfs.FS, dir string, id [16]byte, cause error) error {
 	names, err := fileNames(fsys, dir)
 	if err != nil {
@@ -96,9 +95,9 @@ func checkUnidentified(fsys vfs.FS, dir string, id [16]byte, cause error) error 
 		if err != nil {
 			return &StorageError{Dir: filepath.Dir(dir), Op: "stat " + n + " in " + dir, Err: err, Offline: true}
 		}
-		if info.Size() > 0 || o > 0 { // offsets below o were given, if their records are gone
+		if info.Size() > 0 || o > 0 { // a nonzero base means that earlier records were deleted
 			return &CorruptError{Dir: dir, Segment: PartitionMetadataName, Offset: o, Err: fmt.Errorf(
-				"%w; there are records, so nothing is opened or put aside: if they are those of topic id %s write %q into the file, else move the directory away, and start again",
+				"%w; cannot identify the topic of the existing records: if they belong to topic id %s, write %q into the file, otherwise move the directory away; then restart",
 				cause, base64.RawURLEncoding.EncodeToString(id[:]), formatPartitionMetadata(id))}
 		}
 	}

@@ -11,14 +11,14 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// ProducerTotal counts the producers that the logs of a node remember, all together. A client can make up as many
-// producer ids as it likes, so somebody has to. The zero value is ready; it may be used concurrently.
+// ProducerTotal counts producer entries across a node's logs, to enforce producer.id.max.count. The zero value is ready
+// and safe for concurrent use.
 type ProducerTotal struct{ n atomic.Int64 }
 
-// Count is how many there are.
+// Count returns the current total.
 func (t *ProducerTotal) Count() int64 { return t.n.Load() }
 
-// countProducers makes the number of producers known. mu is held.
+// countProducers updates the per-log and per-node producer counts. The caller holds mu.
 func (l *Log) countProducers(n int) {
 	if old := l.producerCount.Swap(int32(n)); int(old) != n && l.o.Producers != nil {
 		l.o.Producers.n.Add(int64(n) - int64(old))
@@ -70,8 +70,8 @@ func (l *Log) evictIdleProducers() {
 	}
 }
 
-// writeSnapshot writes a producer snapshot of the present state at offset. Without sync its bytes become durable
-// with the next flush; until then a crash may lose it, which costs a longer scan.
+// writeSnapshot writes a producer snapshot at offset. Without sync it becomes durable at the next flush; losing it only
+// lengthens recovery.
 func (l *Log) writeSnapshot(offset int64, sync bool) error {
 	if l.snapshotAt == offset {
 		return nil
@@ -105,7 +105,7 @@ type ProducerState struct {
 	TxnStartOffset   int64
 }
 
-// ProducerStates describes all producers the log knows, by id.
+// ProducerStates returns the log's producers, sorted by ID.
 func (l *Log) ProducerStates() []ProducerState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -121,11 +121,11 @@ func (l *Log) ProducerStates() []ProducerState {
 	return out
 }
 
-// ProducerCount is how many producers the log knows. It waits for no write.
+// ProducerCount returns the number of producers, without blocking.
 func (l *Log) ProducerCount() int { return int(l.producerCount.Load()) }
 
-// OldestTxn is when the producer of an open transaction was last heard of, in ms, of the one that is silent for longest; ok
-// is false when no transaction is open. It waits for no write: while one is under way it says what it said before.
+// OldestTxn returns the earliest last-activity time (Unix ms) of any producer with an open transaction, or false if
+// there is none. It does not block: during a write it returns the previous result.
 func (l *Log) OldestTxn() (ms int64, ok bool) {
 	if l.mu.TryLock() {
 		oldest := int64(0)
@@ -141,8 +141,8 @@ func (l *Log) OldestTxn() (ms int64, ok bool) {
 	return ms, ms > 0
 }
 
-// ExpireProducers forgets the producers that have been silent for producer.id.expiration.ms and have no open
-// transaction. It returns how many.
+// ExpireProducers removes producers that have no open transaction and have been idle for producer.id.expiration.ms, and
+// returns their number.
 func (l *Log) ExpireProducers() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()

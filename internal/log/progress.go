@@ -9,19 +9,18 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// progressEvery is how often the log tells how far the logs are loaded.
+// progressEvery is the interval between progress messages during Load.
 const progressEvery = 5 * time.Second
 
-// LoadProgress is how far the logs of all directories are loaded.
+// LoadProgress is the progress of Dirs.Load.
 type LoadProgress struct {
 	Logs, LogsDone int64
-	// Bytes is about how many bytes have to be read and checked since the last stop was not clean, 0 after a clean one;
-	// BytesDone how many have been.
+	// Bytes estimates the bytes to recover (0 after a clean shutdown). BytesDone counts those recovered so far.
 	Bytes, BytesDone int64
 	Took             time.Duration
 }
 
-// Percent is by bytes where any have to be read, else by logs.
+// Percent returns the progress from 0 to 100: by bytes during recovery, otherwise by log count.
 func (p LoadProgress) Percent() float64 {
 	done, all := p.LogsDone, p.Logs
 	if p.Bytes > 0 {
@@ -33,7 +32,7 @@ func (p LoadProgress) Percent() float64 {
 	return min(100*float64(done)/float64(all), 100)
 }
 
-// Remaining is how long the rest takes at the pace so far; ok is false while there is no pace yet.
+// Remaining estimates the time left. It returns false until there is some progress.
 func (p LoadProgress) Remaining() (left time.Duration, ok bool) {
 	percent := p.Percent()
 	if percent <= 0 {
@@ -53,7 +52,7 @@ func (p LoadProgress) String() string {
 	return text
 }
 
-// loading counts what Load has done; its methods may be called concurrently.
+// loading holds the progress counters of Load.
 type loading struct {
 	began, logs, logsDone, bytes, bytesDone atomic.Int64
 }
@@ -62,8 +61,7 @@ func (c *loading) progress(now time.Time) LoadProgress {
 	return LoadProgress{Logs: c.logs.Load(), LogsDone: c.logsDone.Load(), Bytes: c.bytes.Load(), BytesDone: c.bytesDone.Load(), Took: now.Sub(time.Unix(0, c.began.Load()))}
 }
 
-// expect adds what the recovery of the logs in a directory will have to read: the segments from the one that holds the
-// recovery point on.
+// expect adds the logs of ld, and the bytes that they need to recover, to the progress totals.
 func (d *Dirs) expect(ld *logDir, names []string) {
 	c := &d.loading
 	c.logs.Add(int64(len(names)))
@@ -82,11 +80,11 @@ func (d *Dirs) expect(ld *logDir, names []string) {
 	}
 }
 
-// bytesFrom is the size of the segments in dir from the one that holds offset point on.
+// bytesFrom returns the total size of the segment containing offset point and all later ones.
 func bytesFrom(fsys vfs.FS, dir string, point int64) (total int64) {
 	names, err := fileNames(fsys, dir)
 	if err != nil {
-		return 0 // loading it will tell
+		return 0 // Open will report the error
 	}
 	for i := len(names) - 1; i >= 0; i-- {
 		base, ok := fileOffset(names[i])
@@ -103,7 +101,7 @@ func bytesFrom(fsys vfs.FS, dir string, point int64) (total int64) {
 	return total
 }
 
-// tellProgress writes a line every few seconds, until done is closed.
+// logProgress logs the loading progress periodically until done is closed.
 func (d *Dirs) tellProgress(done <-chan struct{}) {
 	ticker := time.NewTicker(progressEvery)
 	defer ticker.Stop()
@@ -120,5 +118,5 @@ func (d *Dirs) tellProgress(done <-chan struct{}) {
 	}
 }
 
-// LoadProgress is how far Load has come.
+// LoadProgress returns the progress of Load.
 func (d *Dirs) LoadProgress() LoadProgress { return d.loading.progress(d.o.Now()) }

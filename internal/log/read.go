@@ -10,14 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Data is a range of raw batches in a file, valid until the view it was read from is released. The bytes do not
-// change in that time, and the file does not end before them.
+// Data is a byte range of batches in a segment file. It is valid and immutable until its view is released.
 type Data struct {
-	// File is nil when there is nothing to read: then Length is 0.
+	// File is nil if Length is 0.
 	File     vfs.File
 	Position int64
 	Length   int
-	// FirstBatchSize is the size of the first batch; when Length is less, the batch is cut.
+	// FirstBatchSize is the size of the first batch in bytes.
 	FirstBatchSize int
 
 	segment int
@@ -41,7 +40,7 @@ type located struct {
 	epoch        int32
 }
 
-// readFailed makes what a failed read of the disk means of err: the directory has become unusable, unless it is handles that are missing.
+// readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors.
 func (v *View) readFailed(err error) error {
 	se := &StorageError{Dir: filepath.Dir(v.log.o.Dir), Op: "read", Err: err, Offline: !outOfHandles(err)}
 	v.log.readFailed(se)
@@ -56,7 +55,7 @@ func (l *Log) readFailed(se *StorageError) {
 	}
 }
 
-// usable is why nothing more is read: the log was closed, or it or its directory has failed.
+// usable returns an error if the log has failed or was closed before the view was taken.
 func (v *View) usable() error {
 	if v.closed {
 		return ErrClosed
@@ -67,8 +66,8 @@ func (v *View) usable() error {
 	return nil
 }
 
-// locate finds the first batch of segment i whose last offset is >= offset. A position that the index gives is
-// believed only if a batch lies there; the index may be damaged, the answer never is.
+// locate finds the first batch of segment i whose last offset is >= offset. If the index entry looks corrupt, it scans
+// from the start of the segment.
 func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 	seg, st := v.list.segs[i], v.state(i)
 	if offset >= st.end {
@@ -111,12 +110,12 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 	}
 }
 
-// Read finds the bytes from the batch that holds offset on, up to bound and at most maxBytes; the range may end
-// inside a batch that is not the first. bound is the end offset, the high watermark or the last stable offset.
-// When the first batch alone is larger than maxBytes it is all there is with minOneBatch, else there is nothing.
-// The range never crosses the end of a segment: fewer bytes than asked for does not mean that there are no more.
+// Read returns up to maxBytes, starting at the batch that contains offset and ending below bound (the log end offset,
+// high watermark or last stable offset). The last batch may be partial, but never the first: a first batch larger than
+// maxBytes is returned whole if minOneBatch is set (KIP-74), and otherwise the result is empty. A read never spans
+// segments, so a short result does not imply the end of the log.
 //
-// Errors: *OffsetOutOfRangeError; *StorageError, and the directory goes offline; *CorruptError.
+// It returns *OffsetOutOfRangeError, *CorruptError, or *StorageError, which takes the directory offline.
 func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, error) {
 	if err := v.usable(); err != nil {
 		return Data{}, err
@@ -148,7 +147,7 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 	return Data{}, nil
 }
 
-// endPosition is where in segment i the offsets from bound on begin.
+// endPosition returns the byte position of offset bound in segment i.
 func (v *View) endPosition(i int, bound int64) (int64, error) {
 	st := v.state(i)
 	if bound >= st.end {
@@ -175,14 +174,13 @@ func (s *segment) data(i int, first located, end int64, maxBytes int, minOneBatc
 	return Data{File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i}
 }
 
-// Found answers a lookup by time.
+// Found is the result of a timestamp lookup.
 type Found struct {
 	Offset, Timestamp int64
-	Epoch             int32 // of the batch; -1 unknown
+	Epoch             int32 // leader epoch of the batch, or -1
 }
 
-// OffsetForTime finds the first record, in offset order and at or above the log start, whose timestamp is at least
-// ts (ms). A record at or above bound is no answer.
+// OffsetForTime returns the first record in [LogStartOffset, bound) with a timestamp of at least ts (Unix ms).
 func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 	if err := v.usable(); err != nil {
 		return Found{}, false, err
@@ -253,8 +251,8 @@ func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, 
 	return Found{}, false, nil
 }
 
-// MaxTimestamp finds the first record with the largest timestamp at or above the log start. One at or above bound
-// is no answer; neither is there one when no record has a timestamp.
+// MaxTimestamp returns the first record with the max timestamp at or above the log start offset (KIP-734). It returns
+// false if the log is empty or that record is at or above bound.
 func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	if err := v.usable(); err != nil {
 		return Found{}, false, err
@@ -263,7 +261,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	for i := v.list.find(v.LogStartOffset); i < len(v.list.segs); i++ {
 		l := v.largest(i)
 		if v.list.segs[i].base < v.LogStartOffset && l.timestamp >= 0 {
-			// DeleteRecords may have taken it, also out of the batch that the log start lies in.
+			// DeleteRecords may have removed that record, even from the middle of a batch.
 			b, ok, err := v.locate(i, l.offset)
 			if err != nil {
 				return Found{}, false, err
@@ -279,7 +277,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 		}
 	}
 	if best < 0 {
-		// No record has a timestamp: as in Kafka, the first of those without is the answer.
+		// No record has a timestamp. Like Kafka, return the first record.
 		if v.EndOffset <= v.LogStartOffset {
 			return Found{}, false, nil
 		}
@@ -293,7 +291,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	return f, ok && f.Offset < bound, err
 }
 
-// largestFrom is the largest timestamp in segment i at or above offset.
+// maxTimestampFrom returns the max timestamp in segment i at or above offset.
 func (v *View) largestFrom(i int, offset int64) (timestampOffset, error) {
 	seg, st := v.list.segs[i], v.state(i)
 	largest := timestampOffset{record.NoTimestamp, seg.base}
@@ -326,7 +324,7 @@ func (v *View) largestFrom(i int, offset int64) (timestampOffset, error) {
 	}
 }
 
-// largestRecord is the largest timestamp of the batch's records from offset on, -1 when there is none.
+// maxRecordTimestamp returns the max timestamp of the batch's records at or above offset, or -1.
 func (v *View) largestRecord(seg *segment, pos int64, size int, offset int64) (int64, error) {
 	b, err := readBatch(seg.file, pos, size, nil)
 	if err != nil {
@@ -344,7 +342,7 @@ func (v *View) largestRecord(seg *segment, pos int64, size int, offset int64) (i
 	return largest, nil
 }
 
-// UpperBound is an offset above all that d holds, and not far above it: the end to give AbortedTxns.
+// UpperBound returns an approximate upper bound on the offsets in d, for use with AbortedTxns.
 func (v *View) UpperBound(d Data) (int64, error) {
 	if d.Length == 0 {
 		return v.LogStartOffset, nil
@@ -364,8 +362,7 @@ func (v *View) UpperBound(d Data) (int64, error) {
 	}
 }
 
-// AbortedTxns lists the aborted transactions that may touch the offsets [start, end), in the order of their
-// markers. The list may name more than it must.
+// AbortedTxns returns a superset of the aborted transactions that overlap [start, end), in marker order.
 func (v *View) AbortedTxns(start, end int64) []AbortedTxn {
 	out := []AbortedTxn{}
 	for i := v.list.find(start); i < len(v.list.segs); i++ {

@@ -16,11 +16,10 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Open opens a log, creating it if it does not exist. After a stop that was not clean every segment from the one
-// that holds the recovery point on is read and checked; the log ends before the first damage. Index, snapshot and
-// checkpoint files that are missing or damaged are rebuilt.
+// Open opens or creates a log. After an unclean shutdown it validates the segments from the recovery point on and
+// truncates at the first corrupt batch. Missing or corrupt indexes, snapshots and epoch checkpoints are rebuilt.
 //
-// Errors: *StorageError when the disk refuses; *CorruptError when this log cannot be used.
+// It returns *StorageError on an I/O error and *CorruptError if the log is unrecoverable.
 func Open(o Options) (*Log, error) {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -55,17 +54,17 @@ func Open(o Options) (*Log, error) {
 	return l, nil
 }
 
-// loader opens one log, step by step.
+// loader holds the intermediate state of Open.
 type loader struct {
 	l      *Log
 	segs   []*segment
 	states []segmentState
 	// recoverFrom is the first segment that must be scanned; len(segs): none.
 	recoverFrom int
-	// rebuildEpochs says that the epoch checkpoint was lost.
+	// rebuildEpochs is set if the leader epoch checkpoint is missing or corrupt.
 	rebuildEpochs bool
 	producersDone bool
-	created       bool  // there was no segment
+	created       bool  // the log had no segment
 	dropped       int64 // bytes
 	scanned       int   // segments
 	lastMeta      activeMeta
@@ -73,7 +72,7 @@ type loader struct {
 
 func (d *loader) closeFiles() {
 	if d.l.list != nil {
-		return // published, or about to be
+		return // the log owns the files now
 	}
 	for _, s := range d.segs {
 		s.file.Close()
@@ -112,8 +111,8 @@ func (d *loader) load() error {
 	return nil
 }
 
-// tellLost says what the log has no more: bytes that were cut off its end, and offsets that the checkpoints have seen.
-// The latter is all that tells of a segment's file that is gone or was emptied.
+// reportLoss emits EventRecovered if bytes were truncated or the log ends below a checkpoint. The latter is the only
+// evidence of a deleted or emptied segment file.
 func (d *loader) tellLost() {
 	l := d.l
 	e := Event{Kind: EventRecovered, From: l.leo, To: l.leo, Bytes: d.dropped}
@@ -138,7 +137,7 @@ func (d *loader) tellLost() {
 	}
 }
 
-// prepareDir makes the directory, sweeps it, and writes partition.metadata.
+// prepareDir creates the directory and partition.metadata, and cleans up temporary files.
 func (d *loader) prepareDir() error {
 	l := d.l
 	if _, err := l.o.FS.Stat(l.o.Dir); isNotExist(err) {
@@ -162,7 +161,7 @@ func (d *loader) prepareDir() error {
 	return err
 }
 
-// files lists the segments' bases, and removes indexes without a log.
+// files returns the segment base offsets and removes orphaned indexes.
 func (d *loader) files() ([]int64, error) {
 	l := d.l
 	var bases []int64
@@ -185,7 +184,7 @@ func (d *loader) files() ([]int64, error) {
 	return bases, nil
 }
 
-// readEpochs loads the epoch checkpoint. One that cannot be understood is kept aside for whoever wants to know.
+// readEpochs loads the leader epoch checkpoint. A corrupt file is renamed and kept for diagnosis.
 func (d *loader) readEpochs(haveData bool) error {
 	l := d.l
 	path := l.path(epoch.CheckpointName)
@@ -196,7 +195,7 @@ func (d *loader) readEpochs(haveData bool) error {
 		l.epochs = c
 		return nil
 	case err == nil || isNotExist(err):
-		d.rebuildEpochs, l.epochsStale = haveData, haveData // a new log's file is written with its first epoch
+		d.rebuildEpochs, l.epochsStale = haveData, haveData // a new log has no checkpoint yet
 		return nil
 	case !errors.As(err, &bad):
 		return err
@@ -209,7 +208,7 @@ func (d *loader) readEpochs(haveData bool) error {
 	return nil
 }
 
-// keepCorrupt renames a file that cannot be understood.
+// keepCorrupt renames a corrupt file so that it can be inspected later.
 func keepCorrupt(fsys vfs.FS, path string, now time.Time) error {
 	return fsys.Rename(path, fmt.Sprintf("%s.corrupt-%d", path, now.UnixMilli()))
 }
@@ -254,9 +253,9 @@ func (d *loader) openSegments(bases []int64) error {
 	return nil
 }
 
-// loadSegment loads segment i without reading it, but for what the indexes do not tell about its end. Not ok means
-// that it needs recovery, which only the last segment may: what was synced before is never cut off. next is the
-// following segment's base, -1 for the last.
+// loadSegment loads segment i from its indexes and trailing batch headers. It returns false if the segment needs
+// recovery, which applies only to the active segment: flushed segments are never truncated. next is the following
+// segment's base, or -1.
 func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	l, seg, st := d.l, d.segs[i], &d.states[i]
 	if st.size, err = seg.file.Size(); err != nil {
@@ -279,7 +278,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 			return false, err
 		}
 		if !ok {
-			indexErr = errors.New(indexName(seg.base) + ": does not fit the log")
+			indexErr = errors.New(indexName(seg.base) + ": does not match the segment")
 		}
 	}
 	if indexErr != nil || txnErr != nil {
@@ -300,7 +299,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 		}
 		if err := l.saveIndexes(seg.base, st, true); err != nil {
 			st.end = next
-			return IsFull(err), ifNotFull(err) // they stay in memory, and are rebuilt at the next start
+			return IsFull(err), ifNotFull(err) // on a full disk, keep the indexes in memory
 		}
 	}
 	if overflows(seg.base, st.end-1) {
@@ -313,7 +312,7 @@ func (d *loader) loadSegment(i int, next int64) (ok bool, err error) {
 	return true, nil
 }
 
-// indexesEmpty says whether an empty segment has no more in its index files, as that of an idle partition.
+// indexesEmpty reports whether all index files of a segment are empty or missing.
 func (d *loader) indexesEmpty(base int64) bool {
 	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
 		if _, there := slices.BinarySearch(d.l.names, name); !there {
@@ -333,8 +332,8 @@ func ifNotFull(err error) error {
 	return err
 }
 
-// rebuild makes the offset and time index, or the transaction index, or both of segment i anew. Not whole: the
-// headers do not reach the end of the file. Reads will say so where it is.
+// rebuild regenerates the selected indexes of segment i. whole is false if a corrupt header stopped the scan; reads at
+// that position will fail.
 func (d *loader) rebuild(i int, indexes, txns bool) (whole bool, err error) {
 	whole = true
 	st := &d.states[i]
@@ -364,14 +363,14 @@ func (d *loader) rebuildTxnIndex(i int) error {
 	return l.replaySegment(&p, seg, st, seg.base, st.end, l.now().UnixMilli(), func(e index.TxnEntry) { st.txns = append(st.txns, e) })
 }
 
-// belowStart says whether all of segment i lies below the log start: nobody reads it any more, and a crash may have torn
-// it, since the log start takes the recovery point with it.
+// belowStart reports whether segment i is entirely below the log start offset. Such a segment may be torn, because
+// advancing the log start offset raises the recovery point without a flush.
 func (d *loader) belowStart(i int) bool {
 	return i+1 < len(d.segs) && d.segs[i+1].base <= d.l.o.LogStart
 }
 
-// findEnd reads the batch headers after the last index entry: they must end exactly where the file does, and not
-// before the time index.
+// findEnd scans the headers after the last index entry. It reports whether they end exactly at the end of the file and
+// cover the time index.
 func (d *loader) findEnd(i int) (bool, error) {
 	seg, st := d.segs[i], &d.states[i]
 	pos := int64(0)
@@ -402,7 +401,7 @@ func (d *loader) findEnd(i int) (bool, error) {
 	}
 }
 
-// rebuildIndexes makes the indexes of segment i from its batch headers. Not ok: the headers do not reach the end.
+// rebuildIndexes rebuilds the offset and time indexes of segment i. It returns false at a corrupt header.
 func (d *loader) rebuildIndexes(i int) (bool, error) {
 	l, seg, st := d.l, d.segs[i], &d.states[i]
 	size, txns := st.size, st.txns
@@ -427,8 +426,8 @@ func (d *loader) rebuildIndexes(i int) (bool, error) {
 	}
 }
 
-// coverEpochs rebuilds the epoch cache if it does not know the first batch of the log: the cache was cut at a log start
-// that was then lost in a crash.
+// coverEpochs rebuilds the epoch cache if it does not cover the first batch. That happens if the cache was truncated to
+// a log start offset that a crash then lost.
 func (d *loader) coverEpochs() error {
 	l := d.l
 	if len(d.segs) == 0 || d.states[0].size == 0 {
@@ -458,7 +457,7 @@ func (d *loader) coverEpochs() error {
 	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
 		return nil
 	}
-	l.event(Event{Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not know the first batch"})
+	l.event(Event{Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not cover the first batch"})
 	l.epochs, l.epochsStale = epoch.Cache{}, true
 	return d.scanEpochs(len(d.segs))
 }
@@ -490,7 +489,7 @@ func (d *loader) scanEpochs(n int) error {
 	return nil
 }
 
-// assignScanned notes the epoch of a batch found in the log.
+// assignScanned adds a scanned batch's leader epoch to the cache.
 func (l *Log) assignScanned(b record.Batch) error {
 	e := b.PartitionLeaderEpoch()
 	if last, ok := l.epochs.Latest(); e < 0 || ok && last.Epoch >= e {
@@ -501,7 +500,7 @@ func (l *Log) assignScanned(b record.Batch) error {
 	return err
 }
 
-// recoverSegments scans what an unclean stop left unsure, and ends the log at the first damage.
+// recoverSegments validates the unflushed segments and truncates the log at the first corruption.
 func (d *loader) recoverSegments() error {
 	if d.recoverFrom >= len(d.segs) {
 		return nil
@@ -534,9 +533,8 @@ func (d *loader) recoverSegments() error {
 	return nil
 }
 
-// holeAfter says that segment i ends before the next one begins: the disk wrote the later one back and lost the end
-// of the earlier one. Compaction leaves such gaps too, but only below the recovery point, which it has written down
-// before it begins, and below its own checkpoint.
+// holeAfter reports whether a crash lost the tail of segment i although the next segment reached the disk. Gaps below
+// the recovery point or the cleaner checkpoint come from compaction and are ignored.
 func (d *loader) holeAfter(i int) bool {
 	l := d.l
 	if i+1 >= len(d.segs) || l.o.RecoveryPoint < 0 {
@@ -546,7 +544,7 @@ func (d *loader) holeAfter(i int) bool {
 	if next <= max(l.o.RecoveryPoint, l.o.CleanedTo) || d.states[i].end >= next {
 		return false
 	}
-	// Where the next batch is so far away that no segment could hold it from the end of this one on, see nextBase.
+	// A gap is legitimate if the next batch would have overflowed the relative offset; see nextBase.
 	size, err := d.segs[i+1].file.Size()
 	if err != nil {
 		return true
@@ -557,8 +555,8 @@ func (d *loader) holeAfter(i int) bool {
 	return err != nil || !overflows(d.states[i].end, b.LastOffset())
 }
 
-// recoverSegment checks every batch of segment i, rebuilding all that derives from them, and cuts the file after
-// the last good one. It returns how many bytes it cut.
+// recoverSegment validates segment i and rebuilds its indexes, epochs and producer state. It truncates after the last
+// valid batch and returns the number of bytes removed.
 func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64, error) {
 	l, seg := d.l, d.segs[i]
 	st := emptyState(seg.base)
@@ -586,8 +584,8 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 		}
 		e := b.PartitionLeaderEpoch()
 		if e >= 0 && e < *lastEpoch && *expected <= l.o.LogStart {
-			// What lies below the log start is nobody's any more: a follower that has nothing else left takes over another
-			// history from there, which may be of older epochs.
+			// Epochs may decrease at the log start offset: a follower truncated to that offset can replicate a
+			// different history with older epochs.
 			if found, ok := l.epochs.ForOffset(b.BaseOffset()); ok && found == *lastEpoch {
 				next, _, err := l.epochs.Assign(e, b.BaseOffset())
 				if err != nil {
@@ -632,7 +630,7 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 	return size - st.size, seg.file.Sync()
 }
 
-// scannedStep is after how many bytes a recovery tells how far it is.
+// scannedStep is the number of bytes between recovery progress updates.
 const scannedStep = 4 << 20
 
 func (l *Log) scanned(bytes int64) {
@@ -641,7 +639,7 @@ func (l *Log) scanned(bytes int64) {
 	}
 }
 
-// dropAfter takes the segments after i out of the log.
+// dropAfter deletes the segments after index i.
 func (d *loader) dropAfter(i int) error {
 	gone := d.segs[i+1:]
 	for j := range gone {
@@ -661,7 +659,7 @@ func (d *loader) dropAfter(i int) error {
 	return nil
 }
 
-// decideBounds settles log start, end offset and recovery point.
+// decideBounds sets the log start offset, log end offset, high watermark and recovery point.
 func (d *loader) decideBounds() error {
 	l := d.l
 	if n := len(d.segs); n > 0 {
@@ -674,7 +672,7 @@ func (d *loader) decideBounds() error {
 		for _, s := range d.segs {
 			s.file.Close()
 		}
-		l.event(Event{Kind: EventStartedAt, From: l.leo, To: l.o.LogStart, Cause: "end offset below the log start of the checkpoint"})
+		l.event(Event{Kind: EventStartedAt, From: l.leo, To: l.o.LogStart, Cause: "log end offset is below the checkpointed log start offset"})
 		d.segs, d.states, d.producersDone = nil, nil, false
 		l.epochs, l.epochsStale = epoch.Cache{}, true
 	}
@@ -700,7 +698,7 @@ func (d *loader) decideBounds() error {
 	if err := d.coverEpochs(); err != nil {
 		return err
 	}
-	// What is appended in the place of records that are gone must not pass for synced, committed or compacted.
+	// Lower stale checkpoints, or records appended at lost offsets would count as flushed, committed or compacted.
 	l.positionsUnsaved = point < l.o.RecoveryPoint || l.leo < l.o.HighWatermark
 	if l.leo < l.o.CleanedTo {
 		l.cleanedTo.Store(-1)
@@ -712,7 +710,7 @@ func (d *loader) decideBounds() error {
 	return nil
 }
 
-// install makes the loaded segments the log's, restores the producers, and publishes.
+// install attaches the loaded segments to the log, restores producer state and publishes the first view.
 func (d *loader) install() error {
 	l := d.l
 	last := len(d.segs) - 1
@@ -755,11 +753,10 @@ func (d *loader) install() error {
 			return err
 		}
 	}
-	// What was dropped for want of batches does no harm until the next append, which writes it; the file loses it at every
-	// start.
+	// Dropping an epoch without batches needs no write: every startup drops it again, and the next append persists it.
 	if d.scanned > 0 || d.dropped > 0 || d.rebuildEpochs && l.epochs.Len() > 0 {
 		if err := l.persistEpochs(); err != nil && !IsFull(err) {
-			return err // on a full disk: before the next append
+			return err // a full disk defers the write to the next append
 		}
 	}
 	if d.scanned > 0 {
@@ -769,11 +766,11 @@ func (d *loader) install() error {
 	}
 	l.dirChanges++
 	l.foundUnsynced = !l.o.Clean && !d.created
-	// Nor may it be on disk that the segments below the log start are gone: the checkpoint must not forget it before.
+	// Segment deletions may be unsynced too, so keep the log start offset in the checkpoint.
 	l.retiring.Store(l.foundUnsynced && l.o.LogStart >= 0)
 	if !l.o.Clean && l.leo-l.recoveryPoint.Load() >= l.config.Load().FlushMessages {
-		// What a killed process had written but not synced is there, and is about to be acknowledged to whoever asks
-		// where this log ends.
+		// Honor flush.messages for data that the previous process did not sync: reporting the log end offset
+		// acknowledges it.
 		if err := l.flushLocked(); err != nil {
 			return err
 		}

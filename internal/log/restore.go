@@ -23,7 +23,7 @@ func (l *Log) restoreProducers(upTo int64) error {
 	return nil
 }
 
-// snapshotOffsets are the offsets of the snapshot files, ascending.
+// snapshotOffsets returns the offsets of the producer snapshots in ascending order.
 func (l *Log) snapshotOffsets() ([]int64, error) {
 	names := l.names
 	if names == nil {
@@ -42,9 +42,9 @@ func (l *Log) snapshotOffsets() ([]int64, error) {
 	return out, nil
 }
 
-// newestSnapshot is the producer state at the newest usable snapshot at or below upTo. Damaged ones are removed. A
-// snapshot does not tell which transactions were decided above the high watermark, so one that lies above it will
-// not do when there have been transactions: it is in above, so that they can be compared.
+// newestSnapshot loads the latest usable snapshot at or below upTo and removes corrupt ones. Snapshots omit
+// transactions completed above the high watermark, so in a transactional log those above hw are skipped; the latest
+// skipped one is returned as above.
 func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above *producer.Table, err error) {
 	offsets, err := l.snapshotOffsets()
 	if err != nil {
@@ -80,8 +80,8 @@ func (l *Log) newestSnapshot(upTo, hw int64) (p producer.Table, at int64, above 
 	return producer.Table{}, -1, above, nil
 }
 
-// logStartForLoad is the log start as far as it is known while the log is loaded. A snapshot from below it is no use: what
-// would have to be read after it, to know which transactions were decided, is not there.
+// logStartForLoad returns the log start offset, also during Open. Earlier snapshots are unusable because the batches
+// after them may be gone.
 func (l *Log) logStartForLoad() int64 {
 	if l.list == nil {
 		return l.loadStart
@@ -89,7 +89,7 @@ func (l *Log) logStartForLoad() int64 {
 	return l.logStart
 }
 
-// replayProducers computes the producer state at upTo, with the transactions that were decided from hw on. Without a
+// replayProducers computes the producer state at upTo, including transactions completed at or above hw. Without a
 // snapshot it reads all batch headers.
 func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, upTo, hw int64) (producer.Table, error) {
 	p, from, above, err := l.newestSnapshot(upTo, hw)
@@ -102,9 +102,8 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 		}
 	}
 	known := slices.Clone(p.Open)
-	from = max(from, l.logStartForLoad()) // what lies below may not even be on disk
-	// How long ago a producer was last heard of is not known: it counts from now, so that a restart never makes a
-	// retry look new.
+	from = max(from, l.logStartForLoad()) // earlier data may not be on disk
+	// Activity times are not persisted. Reset them to now, so that a restart cannot expire a producer that is retrying.
 	wall := l.now().UnixMilli()
 	for _, st := range p.ByID {
 		st.LastSeen = max(st.LastSeen, wall)
@@ -124,10 +123,11 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 	return p, nil
 }
 
-// recallBytes is how far before a snapshot recall looks: five batches of the default max.message.bytes.
+// recentBatchBytes is how far restoreRecentBatches scans: five batches of the default max.message.bytes.
 const recallBytes = 5 << 20
 
-// collectBatches adds to before the batches of known producers that lie below offset at in about the last bytes of a segment.
+// collectBatches scans roughly the given number of bytes at the end of a segment, and adds known producers' batches
+// below offset at to before.
 func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata, seg *segment, st *segmentState, bytes, at int64) error {
 	pos := int64(0)
 	for k := st.offsets.Len() - 1; k >= 0; k-- {
@@ -145,7 +145,7 @@ func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata
 	for {
 		b, err := r.header(pos)
 		if err == io.EOF || errors.Is(err, errTorn) || err == nil && b.BaseOffset() >= at {
-			return nil // recovery will tell of damage
+			return nil // recovery reports corruption
 		}
 		if err != nil {
 			return err
@@ -158,8 +158,8 @@ func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata
 	}
 }
 
-// recall brings back what a snapshot at offset at does not hold: the batches before each producer's last one. After a kill
-// a producer sends again all that was on its way, which may be five batches, and a segment may have been rolled among them.
+// restoreRecentBatches reloads the batches preceding the snapshot at offset at. A snapshot stores only each producer's
+// last batch, but after a crash a producer may retry five, which can span a segment roll.
 func (l *Log) recall(p *producer.Table, segs []*segment, state func(int) *segmentState, at int64) error {
 	i := len(segs) - 1
 	for i >= 0 && segs[i].base >= at {
@@ -193,7 +193,7 @@ func (l *Log) recall(p *producer.Table, segs []*segment, state func(int) *segmen
 	return nil
 }
 
-// replaySegment feeds the segment's batches in [from, upTo) to p. aborted hears of the transactions that end by abort.
+// replaySegment applies the segment's batches in [from, upTo) to p, and calls aborted for each aborted transaction.
 func (l *Log) replaySegment(p *producer.Table, seg *segment, st *segmentState, from, upTo, wall int64, aborted func(index.TxnEntry)) error {
 	r := newHeaderReader(seg.file, st.size)
 	defer r.close()
@@ -230,8 +230,7 @@ func (l *Log) replaySegment(p *producer.Table, seg *segment, st *segmentState, f
 	}
 }
 
-// unreadable is what a batch header that could not be read says: bytes that are no batch make this log unusable, an
-// error of the disk is the directory's.
+// unreadable converts an invalid header to a *CorruptError and returns I/O errors unchanged.
 func (l *Log) unreadable(seg *segment, pos int64, err error) error {
 	if !errors.Is(err, errTorn) {
 		return err
@@ -239,7 +238,7 @@ func (l *Log) unreadable(seg *segment, pos int64, err error) error {
 	return &CorruptError{Dir: l.o.Dir, Segment: logName(seg.base), Offset: seg.base, Err: fmt.Errorf("at position %d: %w", pos, err)}
 }
 
-// checkSnapshots removes snapshots that a crash caught half written.
+// checkSnapshots removes partially written snapshots.
 func (l *Log) checkSnapshots() error {
 	offsets, err := l.snapshotOffsets()
 	if err != nil {
@@ -266,7 +265,7 @@ func (l *Log) removeSnapshotsAbove(offset int64) error {
 	return l.removeSnapshots(func(o int64) bool { return o > offset })
 }
 
-// pruneSnapshots keeps the snapshots that begin a segment, and the newest one.
+// pruneSnapshots removes all snapshots except the latest and those at segment base offsets.
 func (l *Log) pruneSnapshots() error {
 	offsets, err := l.snapshotOffsets()
 	if err != nil {
@@ -303,8 +302,8 @@ func (l *Log) removeSnapshots(matches func(int64) bool) error {
 	return nil
 }
 
-// readTxnIndex reads the transaction index of a segment; a missing one is empty. rebuild says why it has to be made
-// anew; err is the disk's.
+// readTxnIndex reads a segment's transaction index; a missing file is empty. rebuild reports corruption, err an I/O
+// error.
 func (l *Log) readTxnIndex(base int64) (entries []index.TxnEntry, rebuild, err error) {
 	data, err := vfs.ReadFile(l.o.FS, l.path(txnName(base)))
 	if isNotExist(err) {
@@ -317,8 +316,7 @@ func (l *Log) readTxnIndex(base int64) (entries []index.TxnEntry, rebuild, err e
 	return entries, rebuild, nil
 }
 
-// readIndexes loads the offset and time index of a segment. rebuild says why they have to be made anew; err is the
-// disk's.
+// readIndexes loads a segment's offset and time indexes. rebuild reports a missing or corrupt file, err an I/O error.
 func (l *Log) readIndexes(base int64, st *segmentState) (rebuild, err error) {
 	data, err := vfs.ReadFile(l.o.FS, l.path(indexName(base)))
 	if err != nil {
@@ -334,7 +332,7 @@ func (l *Log) readIndexes(base int64, st *segmentState) (rebuild, err error) {
 		return rebuild, nil
 	}
 	if len(st.times.Entries) == 0 && st.size > 0 {
-		// Rightly so only where no record has a timestamp, or where none was due an entry yet: the headers tell.
+		// An empty time index may be valid, but only a scan of the headers can confirm it.
 		return fmt.Errorf("%s: %w", timeName(base), index.ErrNoTimes), nil
 	}
 	if n := len(st.times.Entries); n > 0 {
@@ -344,7 +342,7 @@ func (l *Log) readIndexes(base int64, st *segmentState) (rebuild, err error) {
 	return nil, nil
 }
 
-// missing says of an error of opening a file whether the file has to be made anew, or the disk has failed.
+// missing returns a not-exist error as rebuild and any other error as failed.
 func missing(err error) (rebuild, failed error) {
 	if isNotExist(err) {
 		return err, nil
@@ -352,9 +350,8 @@ func missing(err error) (rebuild, failed error) {
 	return nil, err
 }
 
-// saveIndexes writes the index files of a segment that is not the last one. Those of a segment that no recovery will
-// look at again are synced, and the offset index comes last: it is missed when it is not there, and then all are made
-// anew, but a transaction index that is not there may be rightly so.
+// saveIndexes writes the indexes of a sealed segment. Set sync if recovery will not revisit it. The offset index is
+// written last because its absence triggers a full rebuild, whereas a missing transaction index is normal.
 func (l *Log) saveIndexes(base int64, st *segmentState, sync bool) error {
 	replace := vfs.ReplaceFile
 	if sync {

@@ -11,9 +11,8 @@ import (
 
 const deletedSuffix = ".deleted"
 
-// AdvanceLogStart moves the log start up to offset: DeleteRecords, or the leader's word. It is durable when this
-// returns. An offset at or below the log start changes nothing; above the high watermark it is an
-// *OffsetOutOfRangeError. Whole segments below go with the next Retain.
+// AdvanceLogStart durably raises the log start offset, for DeleteRecords or to follow the leader. A lower offset is
+// ignored; one above the high watermark returns *OffsetOutOfRangeError. The next Retain deletes the segments below it.
 func (l *Log) AdvanceLogStart(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -30,7 +29,7 @@ func (l *Log) AdvanceLogStart(offset int64, reason string) error {
 	return l.savePositionsDue()
 }
 
-// moveLogStart moves the log start up and publishes. mu is held.
+// moveLogStart raises the log start offset and publishes a view. The caller holds mu.
 func (l *Log) moveLogStart(offset int64, reason string) {
 	from := l.logStart
 	l.logStart = offset
@@ -43,14 +42,15 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 	l.event(Event{Kind: EventLogStartMoved, From: from, To: offset, Cause: reason})
 }
 
-// LogStartToSave is the log start, when it must be kept in log-start-offset-checkpoint: no segment's name tells it.
+// LogStartToSave returns the log start offset and whether it must be checkpointed, which is when the first segment's
+// name does not imply it.
 func (l *Log) LogStartToSave() (int64, bool) {
 	v := l.cur.Load()
 	return v.LogStartOffset, v.LogStartOffset > v.firstBase || l.retiring.Load()
 }
 
-// Retain deletes the oldest segments that lie below the log start, are too much (retention.bytes) or too old
-// (retention.ms), and the files whose delay has passed. It returns how many segments went.
+// Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns
+// their number. It also removes files whose deletion delay has passed.
 func (l *Log) Retain(now time.Time) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -96,14 +96,14 @@ func (l *Log) stateOf(i int) *segmentState {
 	return &l.list.segs[i].sealed
 }
 
-// largestTimestamp is the segment's largest record timestamp in ms, or the time its file was last changed.
+// retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none.
 func (l *Log) largestTimestamp(i int) int64 {
 	if t := l.stateOf(i).largest.timestamp; t >= 0 {
 		return t
 	}
 	info, err := l.o.FS.Stat(l.path(logName(l.list.segs[i].base)))
 	if err != nil {
-		return l.now().UnixMilli() // young: not knowing deletes nothing
+		return l.now().UnixMilli() // treat as new, so that it is not deleted
 	}
 	return info.ModTime().UnixMilli()
 }
@@ -114,10 +114,10 @@ func (l *Log) heldByFuture(base, largest int64) {
 	}
 	l.largestHeld = base
 	l.event(Event{Kind: EventHeldByFuture, From: base, To: l.leo,
-		Cause: "largest timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
+		Cause: "max timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
 }
 
-// retainWhile deletes from the oldest segment on while the predicate holds and the high watermark has passed.
+// retainWhile deletes the oldest segments while they qualify and are below the high watermark.
 func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error) {
 	n, last := 0, len(l.list.segs)-1
 	for ; n <= last; n++ {
@@ -135,7 +135,7 @@ func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error)
 	if n > last {
 		switch err := l.roll(l.leo); {
 		case IsFull(err) && last > 0:
-			n = last // there is no room for an empty segment, yet: what goes without it makes some
+			n = last // cannot roll on a full disk; delete only the sealed segments
 		case err != nil:
 			return 0, l.diskError("roll", err)
 		}
@@ -154,7 +154,7 @@ func (l *Log) deleteOldest(n int, cause string) error {
 	if newStart > l.logStart {
 		l.moveLogStart(newStart, cause)
 	}
-	// Until the names are gone for good the log start must stay in the checkpoint: they may come back with a crash.
+	// Keep checkpointing the log start offset until the renames are durable, since a crash could undo them.
 	l.retiring.Store(true)
 	l.setSegments(slices.Clone(l.list.segs[n:]))
 	l.publish()
@@ -162,14 +162,14 @@ func (l *Log) deleteOldest(n int, cause string) error {
 		return l.offlineUnlessTyped("delete segments", err)
 	}
 	l.retiring.Store(false)
-	// On a full disk the files go all the same; the checkpoint's old head is cut at the next start, too.
+	// Best effort, so that retention works on a full disk. Open also truncates stale epochs.
 	_ = l.persistEpochs()
 	l.event(event)
 	return nil
 }
 
-// retireSegments renames the files of segments that are no longer, or soon not, in the log; they are deleted after
-// file.delete.delay.ms. Newest first when the log's end goes, so that a crash on the way leaves no hole.
+// retireSegments renames segment files for deletion after file.delete.delay.ms. Truncation sets newestFirst, so that a
+// crash leaves no gap.
 func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
 	if len(segs) == 0 {
 		return nil
@@ -206,7 +206,7 @@ func (l *Log) retireFile(name string, due time.Time) error {
 	return nil
 }
 
-// DeleteDue removes the files whose delay has passed.
+// DeleteDue removes the files whose deletion delay has passed.
 func (l *Log) DeleteDue(now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -222,7 +222,7 @@ func (l *Log) deleteDue(now time.Time) {
 			kept = append(kept, p)
 			continue
 		}
-		// What cannot be removed now is removed at the next start.
+		// On failure the file is removed at the next startup.
 		_ = l.o.FS.Remove(filepath.Join(l.o.Dir, filepath.Base(p.path)))
 	}
 	l.pendingDeletes = kept

@@ -12,15 +12,14 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// errTorn says that the bytes at a position are not a whole batch.
-var errTorn = errors.New("not a whole batch")
+// errTorn reports an incomplete or corrupt batch.
+var errTorn = errors.New("incomplete or corrupt batch")
 
 const headerBufSize = 4096
 
 var headerBufs = sync.Pool{New: func() any { b := make([]byte, headerBufSize); return &b }}
 
-// headerReader reads batch headers from a file with few system calls. It belongs to one goroutine; close gives its
-// buffer back.
+// headerReader reads batch headers through a pooled buffer, which close releases. It is not safe for concurrent use.
 type headerReader struct {
 	file vfs.File
 	end  int64
@@ -35,8 +34,8 @@ func newHeaderReader(f vfs.File, end int64) *headerReader {
 
 func (r *headerReader) close() { headerBufs.Put(r.buf) }
 
-// header is the header of the batch at pos: a record.Batch of which only the header may be read, valid until the
-// next call. io.EOF at the end, errTorn when what lies there is no whole batch, else the file's own error.
+// header returns only the header of the batch at pos, valid until the next call. It returns io.EOF at the end, errTorn
+// for an invalid batch, or an I/O error.
 func (r *headerReader) header(pos int64) (record.Batch, error) {
 	if pos >= r.end {
 		return nil, io.EOF
@@ -83,13 +82,13 @@ const scanBufSize = 256 << 10
 type batchScanner struct {
 	file vfs.File
 	end  int64
-	pos  int64 // of the next batch
+	pos  int64 // position of the next batch
 	buf  []byte
 	r, w int
 }
 
-// next is the next batch, valid until the call after. io.EOF at the end; errTorn (wrapped, with the reason) when
-// what follows is no sound batch; else the file's own error.
+// next returns the next batch, valid until the next call. It returns io.EOF at the end, a wrapped errTorn for an
+// invalid batch, or an I/O error.
 func (s *batchScanner) next() (record.Batch, error) {
 	if s.pos >= s.end {
 		return nil, io.EOF
@@ -99,7 +98,7 @@ func (s *batchScanner) next() (record.Batch, error) {
 	}
 	length := int64(int32(binary.BigEndian.Uint32(s.buf[s.r+8:]))) + record.LogOverhead
 	if length < record.HeaderSize || length > s.end-s.pos {
-		return nil, fmt.Errorf("%w: %d bytes announced, %d left", errTorn, length, s.end-s.pos)
+		return nil, fmt.Errorf("%w: length is %d bytes, %d left", errTorn, length, s.end-s.pos)
 	}
 	if s.buf[s.r+16] != record.Magic {
 		return nil, fmt.Errorf("%w: magic %d", errTorn, s.buf[s.r+16])
@@ -116,7 +115,7 @@ func (s *batchScanner) next() (record.Batch, error) {
 	return b, nil
 }
 
-// fill gets n bytes from pos on into the buffer.
+// fill buffers at least n bytes from pos.
 func (s *batchScanner) fill(n int) error {
 	if s.w-s.r >= n {
 		return nil
@@ -144,9 +143,8 @@ func (s *batchScanner) fill(n int) error {
 	return nil
 }
 
-// ScanSegment calls fn for each batch of the segment file at path, in order, with its position; the batch is valid
-// during the call. It ends with fn's first error, with the file's own, or, at bytes that are not a whole and
-// undamaged batch, with a *CorruptError whose Offset is the position.
+// ScanSegment calls fn with each batch of a segment file and its position. The batch is valid only during the call. It
+// stops at the first error; an invalid batch yields a *CorruptError whose Offset is the byte position.
 func ScanSegment(fsys vfs.FS, path string, fn func(pos int64, b record.Batch) error) error {
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {

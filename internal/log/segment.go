@@ -16,12 +16,12 @@ import (
 const (
 	// inMemoryIndexEntries is the largest index that a sealed segment keeps in memory instead of in its file.
 	inMemoryIndexEntries = 512
-	// pendingIndexEntries is how many entries of the last segment may wait to be written to the index files. They
-	// are safe: a crash makes recovery rebuild the last segment's indexes anyway.
+	// pendingIndexEntries is the number of index entries buffered before a write. Losing them is harmless, since
+	// recovery rebuilds the active segment's indexes.
 	pendingIndexEntries = 512
 )
 
-// createSegment makes an empty segment at base, in place of whatever files of that base are left over.
+// createSegment creates an empty segment at base, replacing any leftover files.
 func (l *Log) createSegment(base int64) (*segment, error) {
 	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
 		if err := removeIfExists(l.o.FS, l.path(name)); err != nil {
@@ -35,7 +35,7 @@ func (l *Log) createSegment(base int64) (*segment, error) {
 	if c := l.config.Load(); c.Preallocate {
 		if err := f.Truncate(int64(c.SegmentBytes)); err != nil {
 			f.Close()
-			// Left behind, it would hide what the segment before it still takes at these offsets.
+			// A leftover file would shadow later appends to the previous segment.
 			return nil, errors.Join(err, removeIfExists(l.o.FS, l.path(logName(base))))
 		}
 	}
@@ -43,7 +43,7 @@ func (l *Log) createSegment(base int64) (*segment, error) {
 	return &segment{base: base, file: l.o.Handles.adopt(f, l.o.Dir, base, logFile, false)}, nil
 }
 
-// emptyState is the state of a segment without batches.
+// emptyState returns the state of an empty segment.
 func emptyState(base int64) segmentState {
 	return segmentState{end: base, largest: timestampOffset{record.NoTimestamp, base}}
 }
@@ -60,8 +60,8 @@ func removeIfExists(fsys vfs.FS, path string) error {
 	return nil
 }
 
-// add notes a batch at the end of the segment, with the index entries it is due. sinceIndexEntry is the number of
-// bytes since the last one.
+// add accounts for an appended batch and adds index entries if due. sinceIndexEntry counts the bytes since the last
+// entry.
 func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, interval int64) {
 	if b.maxTimestamp > st.largest.timestamp {
 		st.largest = timestampOffset{b.maxTimestamp, b.last}
@@ -85,8 +85,8 @@ func (st *segmentState) addTimeEntry(base int64) {
 	st.times.Entries = append(st.times.Entries, index.TimeEntry{Timestamp: st.largest.timestamp, RelativeOffset: int32(st.largest.offset - base)})
 }
 
-// cut is the state with everything from position pos on, which is offset end, taken away. The slices of st are
-// not disturbed by appends to the answer.
+// truncate returns the state truncated to byte position pos and end offset end. Appending to the result does not affect
+// st.
 func (st segmentState) cut(base, pos, end int64) segmentState {
 	n := 0
 	for n < len(st.offsets.Entries) && int64(st.offsets.Entries[n].Position) < pos {
@@ -107,7 +107,7 @@ func (st segmentState) cut(base, pos, end int64) segmentState {
 	return st
 }
 
-// largestOf finds the largest timestamp of the segment's first st.size bytes, from the last time index entry on.
+// scanMaxTimestamp returns the max timestamp in the first st.size bytes, scanning from the last time index entry.
 func largestOf(f vfs.File, base int64, st *segmentState) (timestampOffset, error) {
 	largest := timestampOffset{record.NoTimestamp, base}
 	from := int64(0)
@@ -137,8 +137,8 @@ func largestOf(f vfs.File, base int64, st *segmentState) (timestampOffset, error
 	}
 }
 
-// writeIndexes brings the last segment's index files up to date with its entries. Indexes are caches: an error is
-// reported, the entries stay in memory and the next call tries again. So is a panic: it comes behind bytes that stay.
+// writeIndexes writes the active segment's pending index entries. After an error or panic the entries stay in memory
+// and the next call retries; the appended batches are unaffected.
 func (l *Log) writeIndexes(create bool) (err error) {
 	base, st, m := l.list.last().base, &l.active, &l.activeMeta
 	defer func() {
@@ -156,8 +156,8 @@ func (l *Log) writeIndexes(create bool) (err error) {
 	return errors.Join(err1, err2, err3)
 }
 
-// writeIndexTail writes the entries from *written on; a negative *written says that the file holds something else
-// and is to be written anew. create makes the file exist even without entries.
+// writeIndexTail appends the entries from index *written, or rewrites the file if *written is negative. If create is
+// set, it creates the file even without entries.
 func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count int, create bool, format func(int) []byte) error {
 	if *written == count && !(create && count == 0) {
 		return nil
@@ -170,7 +170,7 @@ func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count
 		return nil
 	}
 	if *written < 0 {
-		// The old file stays as it is for readers of the segment that this one was cut from.
+		// Replace the file, since views from before a truncation may still read the old one.
 		if err := vfs.ReplaceFile(fsys, path, format(0)); err != nil {
 			return err
 		}
@@ -178,7 +178,7 @@ func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count
 		return nil
 	}
 	from := *written
-	*written = -1 // until this has succeeded
+	*written = -1 // forces a rewrite if this write fails
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {
 		return err
@@ -196,14 +196,13 @@ func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count
 	return nil
 }
 
-// indexTrouble notes that index files could not be written. Nothing but speed depends on them; a file that is
-// missing or wrong is rebuilt when the log is opened.
+// reportIndexError emits an event for a failed index write. This is not fatal: Open rebuilds bad indexes.
 func (l *Log) indexTrouble(err error) {
 	base := l.list.last().base
 	l.event(Event{Kind: EventRebuilt, From: base, To: l.leo, Cause: "index of segment " + logName(base) + " not written: " + err.Error()})
 }
 
-// seal ends the last segment: last time entry, index files, true size. It returns the state for readers.
+// seal completes the active segment's indexes, trims preallocated space and returns the segment's final state.
 func (l *Log) seal() (segmentState, error) {
 	seg := l.list.last()
 	l.active.addTimeEntry(seg.base)
@@ -219,20 +218,20 @@ func (l *Log) seal() (segmentState, error) {
 			// A missing index is rebuilt at the next start; a half-written one might not be noticed.
 			_ = removeIfExists(l.o.FS, l.path(name))
 		}
-		// Should the next segment not come to be, this one goes on, and its files are to be written whole.
+		// If the roll fails, this segment stays active and its indexes must be rewritten.
 		l.activeMeta.offsetsWritten, l.activeMeta.timesWritten, l.activeMeta.txnsWritten = -1, -1, -1
 		return l.active, nil
 	}
 	return compactIndexes(l.active, l.indexFiles(seg.base)), nil
 }
 
-// indexFiles opens the index files of a sealed segment when they are used.
+// indexFiles returns a lazy opener for a sealed segment's index files.
 func (l *Log) indexFiles(base int64) func(fileKind) (vfs.File, error) {
 	return func(kind fileKind) (vfs.File, error) { return l.o.Handles.lazy(l.o.FS, l.o.Dir, base, kind) }
 }
 
-// compactIndexes makes large indexes of a sealed segment live in their files, and small ones take no more memory than
-// they need.
+// compactIndexes reduces a sealed segment's memory: large indexes become file-backed and small ones drop spare
+// capacity.
 func compactIndexes(st segmentState, open func(fileKind) (vfs.File, error)) segmentState {
 	if n := len(st.offsets.Entries); n > inMemoryIndexEntries {
 		if f, err := open(offsetIndexFile); err == nil {
@@ -251,7 +250,7 @@ func compactIndexes(st segmentState, open func(fileKind) (vfs.File, error)) segm
 	return st
 }
 
-// inMemory is st with its indexes read back into memory, for a sealed segment that becomes the last one again.
+// inMemory returns st with its indexes loaded, for a sealed segment that becomes active again.
 func (st segmentState) inMemory() (segmentState, error) {
 	if st.offsets.File != nil {
 		entries := make([]index.OffsetEntry, st.offsets.Count)

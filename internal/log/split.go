@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log/index"
 )
 
-// overflowError says that a segment holds offsets which its indexes cannot express: brokers of older versions, and
-// compaction by them, have left such segments.
+// overflowError reports a segment whose relative offsets overflow int32. Old Kafka versions could write such segments.
 type overflowError struct {
 	base, offset int64
 }
@@ -20,12 +19,11 @@ func (e *overflowError) Error() string {
 	return fmt.Sprintf("segment %s holds offset %d, too far from its base", logName(e.base), e.offset)
 }
 
-// overflows says whether a batch that ends at last is too far from the base of its segment.
+// overflows reports whether last, relative to base, overflows int32.
 func overflows(base, last int64) bool { return last-base > math.MaxInt32 }
 
-// split writes the batches of the segment at base to new segments, each of which begins where the next batch did not fit
-// into the one before, and puts those in its place, by the steps of a swap: a crash leaves the old or the new. The
-// log is not open yet.
+// split rewrites a segment with offset overflow as several segments, using the cleaner's crash-safe swap. It runs
+// during Open.
 func (l *Log) split(base int64) error {
 	old, err := l.o.FS.OpenFile(l.path(logName(base)), os.O_RDONLY, 0)
 	if err != nil {
@@ -41,7 +39,7 @@ func (l *Log) split(base int64) error {
 		return err
 	}
 	aborted := map[int64]index.TxnEntry{}
-	txns, _, err := l.readTxnIndex(base) // what it does not tell is found again when the log is opened
+	txns, _, err := l.readTxnIndex(base) // Open rebuilds a corrupt index
 	if err != nil {
 		return err
 	}
@@ -57,7 +55,7 @@ func (l *Log) split(base int64) error {
 			break
 		}
 		if errors.Is(err, errTorn) && w.cur != nil {
-			// Whether it goes is for recovery to say.
+			// Keep the corrupt tail; recovery decides whether to truncate it.
 			if err := w.copyRest(old, s.pos, size); err != nil {
 				return err
 			}
@@ -67,7 +65,7 @@ func (l *Log) split(base int64) error {
 			return err
 		}
 		if w.cur == nil || overflows(w.cur.base, b.LastOffset()) {
-			// As nextBase has it, so that no gap between segments passes for a loss.
+			// Keep segments contiguous, as nextBase does, so that recovery sees no gap.
 			first := base
 			if w.cur != nil {
 				first = w.state.end
@@ -96,7 +94,7 @@ func (l *Log) split(base int64) error {
 		total += n
 	}
 	if total != size {
-		return &CorruptError{Dir: l.o.Dir, Segment: logName(base), Offset: base, Err: fmt.Errorf("%d bytes became %d when it was split", size, total)}
+		return &CorruptError{Dir: l.o.Dir, Segment: logName(base), Offset: base, Err: fmt.Errorf("splitting changed the size from %d to %d bytes", size, total)}
 	}
 	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {
 		return err
@@ -107,7 +105,7 @@ func (l *Log) split(base int64) error {
 	if err := l.renameCleaned(w.done, swapSuffix, ""); err != nil {
 		return err
 	}
-	l.event(Event{Kind: EventRebuilt, From: base, To: last.base, Bytes: size, Cause: fmt.Sprintf("%s split into %d segments: its offsets were too far apart",
+	l.event(Event{Kind: EventRebuilt, From: base, To: last.base, Bytes: size, Cause: fmt.Sprintf("%s split into %d segments because of offset overflow",
 		logName(base), len(w.done))})
 	return nil
 }

@@ -22,7 +22,7 @@ const (
 
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-// fileOffset is the offset that names a file: 20 digits before the first dot.
+// fileOffset parses the 20-digit offset at the start of a file name.
 func fileOffset(name string) (int64, bool) {
 	digits, _, ok := strings.Cut(name, ".")
 	if !ok || len(digits) != 20 {
@@ -32,7 +32,7 @@ func fileOffset(name string) (int64, bool) {
 	return o, err == nil && o >= 0
 }
 
-// snapshotOffset is the offset of a snapshot's name, -1 if it is none.
+// snapshotOffset returns the offset in a snapshot file name, or -1 for other files.
 func snapshotOffset(name string) int64 {
 	o, ok := fileOffset(name)
 	if !ok || filepath.Ext(name) != ".snapshot" {
@@ -41,8 +41,8 @@ func snapshotOffset(name string) int64 {
 	return o
 }
 
-// sweep finishes or takes back what a crash interrupted in dir: deletions, and the swaps of the cleaner. It returns the
-// files that are there then.
+// sweep completes or rolls back deletions and cleaner swaps interrupted by a crash, and returns the remaining file
+// names.
 func sweep(fsys vfs.FS, dir string) ([]string, error) {
 	names, err := fileNames(fsys, dir)
 	if err != nil || !slices.ContainsFunc(names, isLeftover) {
@@ -54,7 +54,7 @@ func sweep(fsys vfs.FS, dir string) ([]string, error) {
 	return fileNames(fsys, dir)
 }
 
-// isLeftover says whether a file's name alone tells that sweep has to do with it.
+// isLeftover reports whether name has a temporary suffix.
 func isLeftover(name string) bool {
 	return strings.HasSuffix(name, deletedSuffix) || strings.HasSuffix(name, tmpSuffix) || strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix)
 }
@@ -106,7 +106,7 @@ func removeMatching(names []string, remove func(string) error, matches func(stri
 	return kept, nil
 }
 
-// finishSwap puts finished output in the place of what it was made of.
+// finishSwap replaces the segments covered by .swap files with those files.
 func finishSwap(fsys vfs.FS, dir string, names []string, remove func(string) error) error {
 	from, to := int64(math.MaxInt64), int64(-1)
 	swaps := false
@@ -144,7 +144,7 @@ func finishSwap(fsys vfs.FS, dir string, names []string, remove func(string) err
 	return fsys.SyncDir(dir)
 }
 
-// endOfFile is the offset after the last whole batch of the segment file at path.
+// endOfFile returns the offset after the last complete batch of a segment file.
 func endOfFile(fsys vfs.FS, path string, base int64) (int64, error) {
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
@@ -161,14 +161,14 @@ func endOfFile(fsys vfs.FS, path string, base int64) (int64, error) {
 	for pos := int64(0); ; {
 		b, err := r.header(pos)
 		if err != nil {
-			return end, nil // the end, or a tail that recovery will cut
+			return end, nil // end of file, or a torn tail
 		}
 		end = b.NextOffset()
 		pos += int64(b.Length())
 	}
 }
 
-// fileNames are the plain files in dir, sorted.
+// fileNames returns the sorted names of the files in dir.
 func fileNames(fsys vfs.FS, dir string) ([]string, error) {
 	entries, err := fsys.ReadDir(dir)
 	if err != nil {

@@ -13,9 +13,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// TruncateTo cuts the log so that it ends at offset, or before the batch that offset lies inside. Below the first
-// segment everything goes and the log starts over at offset. At or above the end only epochs without data go.
-// Readers keep what they hold: bytes under a view never change. When it returns the cut is durable.
+// TruncateTo durably truncates the log to offset, rounded down to a batch boundary. Below the first segment it
+// truncates fully and restarts at offset. At or above the log end offset it only drops epochs without records. Existing
+// views are unaffected.
 func (l *Log) TruncateTo(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -84,7 +84,7 @@ func (l *Log) cutAt(offset int64) error {
 		return err
 	}
 	if l.cleanedTo.Load() > seg.base {
-		// With the one of the checkpoint the next start would take whatever is appended from here on for compacted.
+		// Lower the cleaner checkpoint, or new records would count as compacted after a restart.
 		l.cleanedTo.Store(seg.base)
 		l.positionsUnsaved = true
 	}
@@ -95,7 +95,7 @@ func (l *Log) cutAt(offset int64) error {
 	return l.afterCut()
 }
 
-// findCut is the position of the first batch that reaches offset, and the end offset once it is gone.
+// findTruncationPoint returns the position of the first batch that reaches offset, and the resulting log end offset.
 func findCut(seg *segment, st *segmentState, offset int64) (pos, end int64, err error) {
 	if offset >= st.end {
 		return st.size, st.end, nil
@@ -120,7 +120,7 @@ func findCut(seg *segment, st *segmentState, offset int64) (pos, end int64, err 
 	}
 }
 
-// firstTimestamp is the largest timestamp of the first batch, -1 without one.
+// firstTimestamp returns the max timestamp of the first batch, or -1 for an empty segment.
 func firstTimestamp(f vfs.File, size int64) (int64, error) {
 	r := newHeaderReader(f, size)
 	defer r.close()
@@ -134,9 +134,8 @@ func firstTimestamp(f vfs.File, size int64) (int64, error) {
 	return b.MaxTimestamp(), nil
 }
 
-// replaceTail makes kept, followed by seg cut to st, the segments of the log. The cut is published first. If then
-// nobody holds the old segment any more the file is cut where it lies, else the part to keep is copied to a new
-// file that takes the old one's name, and the old one lives on, nameless, until its readers are done.
+// replaceTail publishes kept followed by seg truncated to st. If no view references seg, it truncates the file in
+// place. Otherwise it replaces the file with a copy of the retained prefix, and readers keep the unlinked original.
 func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first int64) error {
 	path := l.path(logName(seg.base))
 	f, err := l.o.Handles.lazy(l.o.FS, l.o.Dir, seg.base, logFile)
@@ -183,11 +182,11 @@ func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first
 		l.heldFrom = -1
 	}
 	if l.leo < l.logStart {
-		// With the higher one of the checkpoint the next start would drop whatever is appended from here on.
+		// Lower the checkpointed log start offset, or a restart would drop new records.
 		l.logStart, l.positionsUnsaved = l.leo, true
 	}
 	if l.leo < l.hwPeak {
-		// With the one of the checkpoint the next start would take whatever is appended from here on for committed.
+		// Lower the checkpointed high watermark, or new records would count as committed after a restart.
 		l.hwPeak, l.positionsUnsaved = l.leo, true
 	}
 	l.hw = min(l.hw, l.leo)
@@ -223,13 +222,13 @@ func copyFile(fsys vfs.FS, f vfs.File, size int64, path string) error {
 	return out.Close()
 }
 
-// afterCut brings everything else down to the new end: recovery point, producers, snapshots, indexes.
+// afterTruncation rewinds the recovery point, producer state, snapshots and indexes to the new log end offset.
 func (l *Log) afterCut() error {
 	if err := l.removeSnapshotsAbove(l.leo); err != nil {
 		return err
 	}
 	if l.dirSynced < l.dirChanges {
-		// A snapshot of what was cut must not come back over other records that end at its offset.
+		// A crash must not resurrect a snapshot of the truncated records.
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 			return err
 		}
@@ -252,22 +251,22 @@ func (l *Log) afterCut() error {
 	return ifNotFull(l.savePositionsDue())
 }
 
-// savePositionsDue makes a lowered checkpoint or a raised log start durable, if one has not been yet. Nothing is
-// appended before that has succeeded: a truncation on a full disk may leave it to the next append.
+// savePositionsDue writes the checkpoints if one was lowered or the log start offset advanced. Appends fail until it
+// succeeds, so a truncation on a full disk can defer it.
 func (l *Log) savePositionsDue() error {
 	if !l.positionsUnsaved {
 		return nil
 	}
 	if l.o.SavePositions != nil {
 		if err := l.o.SavePositions(); err != nil {
-			return l.diskError("write positions", err)
+			return l.diskError("write checkpoints", err)
 		}
 	}
 	l.positionsUnsaved = false
 	return nil
 }
 
-// TruncateFullyAndStartAt drops everything: the log starts over, empty, at offset, which may lie above the old end.
+// TruncateFullyAndStartAt deletes all data and restarts the log at offset, which may exceed the log end offset.
 func (l *Log) TruncateFullyAndStartAt(offset int64, reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -312,7 +311,7 @@ func (l *Log) dropAll(offset int64) error {
 		return err
 	}
 	l.dirSynced = l.dirChanges
-	if err := ifNotFull(l.persistEpochs()); err != nil { // else the next append writes them first
+	if err := ifNotFull(l.persistEpochs()); err != nil { // on a full disk the next append retries
 		return err
 	}
 	l.publish()

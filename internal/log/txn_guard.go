@@ -5,32 +5,29 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// maxGuards bounds the guards of one log: who asks for them makes up producer ids at no cost.
+// maxGuards bounds the guards per log, since clients can send arbitrary producer IDs.
 const maxGuards = 10_000
 
-// TxnGuard stands for one question to the transaction coordinator: is this partition part of the producer's
-// transaction (KIP-890). It is taken before the question and given back with the batch, which is written only if the
-// guard is still the log's: a marker that came in between has ended the transaction that the answer was about. The zero
-// value is no guard.
+// TxnGuard is a transaction verification guard (KIP-890). Obtain it before verifying with the coordinator and pass it
+// to the append. An end marker written in between invalidates the guard, and the append is rejected. The zero value is
+// no guard.
 type TxnGuard struct{ g *guard }
 
-// Held says that there is a guard, and so something to ask.
+// Held reports whether verification is required.
 func (g TxnGuard) Held() bool { return g.g != nil }
 
-// guard is kept in memory alone: after a restart the coordinator is asked again.
+// guard is not persisted; transactions are verified again after a restart.
 type guard struct {
 	epoch int16
-	// lowest is the lowest sequence number that was to be verified in epoch. A higher one must not be written first, or the
-	// lower could not be written after it.
+	// lowest is the lowest sequence awaiting verification in epoch. Higher sequences must not overtake it.
 	lowest int32
 	v2     bool  // transaction.version 2: the coordinator adds the partition
 	since  int64 // wall clock, ms
 }
 
-// GuardTxn looks whether a client's transactional batch must be verified with the transaction coordinator before it is
-// appended, and returns the guard if so. There is none for a batch that is a duplicate, or whose transaction is open in
-// this log; without transaction.partition.verification.enable only batches of transaction.version 2 (v2) have one, since
-// their coordinator learns of the partition that way. The error is an *InvalidProducerEpochError.
+// GuardTxn returns a guard if a transactional batch must be verified with the coordinator. Duplicates and batches of an
+// ongoing transaction need none. With transaction.partition.verification.enable=false only transaction.version 2 (v2)
+// needs one, because verification also adds the partition. A stale epoch returns *producer.InvalidProducerEpochError.
 func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -43,8 +40,7 @@ func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
 	return l.guardTxn(b.ProducerID(), b.ProducerEpoch(), b.BaseSequence(), v2)
 }
 
-// GuardTxnOffsets is GuardTxn for offsets that a coordinator writes in a producer's transaction: they have no sequence
-// numbers, and so no duplicates.
+// GuardTxnOffsets is like GuardTxn for transactional offset commits, which have no sequence numbers.
 func (l *Log) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,9 +88,8 @@ func (l *Log) dropOldestGuard() {
 	delete(l.guards, oldest)
 }
 
-// unguard ends the guard of the producer whose batch was appended: the first data of a transaction has opened it, a
-// marker has ended it. In transaction.version 2 a marker has the epoch of the next transaction: a guard of that epoch is
-// not about the one that ended. mu is held.
+// unguard clears a producer's guard after its data or end marker is appended. In transaction.version 2 a marker has the
+// next transaction's epoch, so a guard with that epoch is kept. The caller holds mu.
 func (l *Log) unguard(b record.Batch) {
 	if len(l.guards) == 0 || !b.IsTransactional() {
 		return
@@ -105,7 +100,7 @@ func (l *Log) unguard(b record.Batch) {
 	delete(l.guards, b.ProducerID())
 }
 
-// expireGuards forgets questions that were never followed by an append.
+// expireGuards removes old guards that were never followed by an append.
 func (l *Log) expireGuards(nowMs, expirationMs int64) {
 	for id, g := range l.guards {
 		if nowMs-g.since >= expirationMs {

@@ -8,23 +8,21 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A transaction index exists only where a transaction was aborted, so a lost one looks like none. What tells is the
-// producer snapshot at the segment's end: where it knows of no markers there are none in the segment, as long as their
-// producers have not expired. A segment that may have markers, and no index, is looked through when the log is opened. So
-// that this happens once, a large one without aborted transactions then has an empty index, as one that is sealed gets at
-// once.
+// Only segments with aborted transactions have a transaction index, so a lost index is not evident. Open therefore
+// scans a segment without one, unless the producer snapshot at its end shows no markers (which is conclusive unless
+// those producers expired). Large segments get an empty index, when sealed or scanned, to avoid repeating the scan.
 
-// emptyTxnIndexFrom is the size in bytes from which a segment that has markers, and none of an abort, gets an empty
-// transaction index: smaller ones are looked through faster than it takes to say so.
+// emptyTxnIndexFrom is the segment size in bytes from which an empty transaction index is cheaper than a scan.
 const emptyTxnIndexFrom = 1 << 20
 
-// wantsTxnIndex says whether a segment of this size gets a transaction index without entries. mu is held.
+// wantsTxnIndex reports whether a segment of this size gets a transaction index even if it is empty. The caller holds
+// mu.
 func (l *Log) wantsTxnIndex(size int64) bool {
 	return size >= emptyTxnIndexFrom && l.producers.SeenMarkers()
 }
 
-// restoreTxnIndexes finds the aborted transactions of those segments whose transaction index was lost. Segments that were
-// recovered are not among them: they have been read whole. The producers are restored before.
+// restoreTxnIndexes rebuilds lost transaction indexes of the segments that recovery did not scan. Producer state must
+// be restored first.
 func (d *loader) restoreTxnIndexes() error {
 	lost, err := d.lostTxnIndexes()
 	if err != nil || len(lost) == 0 {
@@ -42,7 +40,7 @@ func (d *loader) restoreTxnIndexes() error {
 		seg, st := d.segs[i], &d.states[i]
 		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(seg.base))); err == nil {
 			if known, err := producer.ParseSnapshot(data); err == nil {
-				p = known // it has seen what was compacted away since
+				p = known // the snapshot includes batches since removed by compaction
 			}
 		}
 		take := func(index.TxnEntry) {}
@@ -63,7 +61,7 @@ func (d *loader) restoreTxnIndexes() error {
 	return nil
 }
 
-// saveTxnIndex writes the transaction index that was found for segment i, and puts it in place.
+// saveTxnIndex writes and installs the rebuilt transaction index of segment i.
 func (d *loader) saveTxnIndex(i int) error {
 	l, seg, st := d.l, d.segs[i], &d.states[i]
 	if len(st.txns) > 0 {
@@ -84,12 +82,12 @@ func (d *loader) saveTxnIndex(i int) error {
 	return nil
 }
 
-// lostTxnIndexes are the segments that may have had a transaction index, and have none.
+// lostTxnIndexes returns the segments whose transaction index may have been lost.
 func (d *loader) lostTxnIndexes() ([]int, error) {
 	l := d.l
 	has, transactional := map[string]bool{}, l.producers.SeenMarkers()
 	names := l.names
-	if names == nil { // they have changed
+	if names == nil { // the cached listing is stale
 		var err error
 		if names, err = fileNames(l.o.FS, l.o.Dir); err != nil {
 			return nil, err

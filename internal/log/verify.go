@@ -19,10 +19,10 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Problem is something that Verify found wrong in a partition's directory.
+// Problem is an inconsistency found by Verify.
 type Problem struct {
 	File   string // name in the directory
-	Offset int64  // -1: not about an offset
+	Offset int64  // -1 if not applicable
 	Text   string
 }
 
@@ -33,24 +33,23 @@ func (p Problem) String() string {
 	return fmt.Sprintf("%s: offset %d: %s", p.File, p.Offset, p.Text)
 }
 
-// Report is what a check of a partition's directory found.
+// Report is the result of VerifyPartition.
 type Report struct {
 	Problems []Problem
-	// Start is the first offset that is there, End the one behind the last batch; both -1 without any segment.
+	// Start is the first segment's base and End the log end offset. Both are -1 if there is no segment.
 	Start, End int64
-	// Batches is how many were read.
+	// Batches is the number of batches read.
 	Batches int
 }
 
-// Verify checks a partition's directory that no process has open: every batch's bytes, that offsets rise and epochs
-// never fall, that indexes, producer snapshots and the epoch checkpoint agree with the batches, and that
-// records have a topic id. The error is the disk's; what is wrong with the content is in the answer.
+// Verify checks a closed partition directory: batch integrity, offset and epoch order, the topic ID, and that indexes,
+// producer snapshots and the epoch checkpoint match the batches. It returns an error only for I/O failures.
 func Verify(fsys vfs.FS, dir string) ([]Problem, error) {
 	report, err := VerifyPartition(fsys, dir)
 	return report.Problems, err
 }
 
-// VerifyPartition is Verify that also tells what is there.
+// VerifyPartition is like Verify and also returns the offset range and batch count.
 func VerifyPartition(fsys vfs.FS, dir string) (Report, error) {
 	names, err := fileNames(fsys, dir)
 	if err != nil {
@@ -87,17 +86,17 @@ type verifier struct {
 	dir        string
 	problems   []Problem
 	nextOffset int64
-	start      int64 // of the first segment
+	start      int64 // base of the first segment
 	segments   int
-	logStart   int64 // that the checkpoint beside the directory names, 0 if it names none
+	logStart   int64 // checkpointed log start offset, or 0
 	firstSeen  int64 // offset of the first batch, or the log start if that is higher
 	lastEpoch  int32
-	seen       epoch.Cache // as the batches tell it
+	seen       epoch.Cache // derived from the batches
 	batches    int
-	// gaps: offsets are missing between batches or in them, as compaction leaves them.
+	// gaps is set if offsets are missing, as after compaction.
 	gaps      bool
-	producers producer.Table // as the batches tell it
-	snapshots []int64        // that are still to be compared with it, by offset
+	producers producer.Table // derived from the batches
+	snapshots []int64        // offsets of the snapshots still to check
 }
 
 func (v *verifier) report() Report {
@@ -108,7 +107,7 @@ func (v *verifier) report() Report {
 	return r
 }
 
-// readLogStart finds the partition's log start in the data directory that it lies in.
+// readLogStart reads the log start offset from the parent directory's checkpoint.
 func (v *verifier) readLogStart() error {
 	tp, ok := ParsePartitionDir(filepath.Base(v.dir))
 	if !ok {
@@ -143,7 +142,7 @@ func (v *verifier) segment(base int64) error {
 	times := map[int64]int64{}
 	largest := record.NoTimestamp
 	if base < v.nextOffset {
-		v.found(name, base, "segment begins below the end %d of the one before", v.nextOffset)
+		v.found(name, base, "segment begins below the end offset %d of the previous segment", v.nextOffset)
 	}
 	v.gaps = v.gaps || v.batches > 0 && base > v.nextOffset
 	v.nextOffset = max(v.nextOffset, base)
@@ -153,7 +152,7 @@ func (v *verifier) segment(base int64) error {
 			return err
 		}
 		v.batch(name, b)
-		// What lies below the log start is forgotten by a start, or still known.
+		// Snapshots may or may not reflect batches below the log start offset, so skip them.
 		if b.BaseOffset() >= v.logStart {
 			if e, ok := v.producers.Appended(b, 0); ok {
 				aborted = append(aborted, e)
@@ -182,10 +181,10 @@ func (v *verifier) segment(base int64) error {
 	return v.transactions(base, markers, aborted)
 }
 
-// batch checks one batch's place in the log, and its records.
+// batch checks a batch's offsets, leader epoch and records.
 func (v *verifier) batch(name string, b record.Batch) {
 	if b.BaseOffset() < v.nextOffset {
-		v.found(name, b.BaseOffset(), "batch begins below the end %d of the one before", v.nextOffset)
+		v.found(name, b.BaseOffset(), "batch begins below the end offset %d of the previous batch", v.nextOffset)
 	}
 	if b.LastOffset() < b.BaseOffset() {
 		v.found(name, b.BaseOffset(), "batch ends at %d", b.LastOffset())
@@ -239,7 +238,7 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 	if data, err = v.read(name); err != nil {
 		return err
 	}
-	// Zeros are room that Kafka makes for entries to come, and which a start does not trust.
+	// Ignore the trailing zeros of an index preallocated by Kafka.
 	for len(data) >= index.TimeEntrySize && bytes.Count(data[len(data)-index.TimeEntrySize:], []byte{0}) == index.TimeEntrySize {
 		data = data[:len(data)-index.TimeEntrySize]
 	}
@@ -249,9 +248,9 @@ func (v *verifier) indexes(base, size int64, ends, times map[int64]int64) error 
 	}
 	for _, e := range stamps {
 		if t, ok := times[base+int64(e.RelativeOffset)]; !ok {
-			v.found(name, base+int64(e.RelativeOffset), "no batch ends there")
+			v.found(name, base+int64(e.RelativeOffset), "no batch ends at this offset")
 		} else if t > e.Timestamp {
-			v.found(name, base+int64(e.RelativeOffset), "a record up to there is of %d, later than %d", t, e.Timestamp)
+			v.found(name, base+int64(e.RelativeOffset), "max timestamp up to this offset is %d, but the index has %d", t, e.Timestamp)
 		}
 	}
 	return nil
@@ -270,24 +269,24 @@ func (v *verifier) transactions(base int64, markers map[int64]bool, aborted []in
 		return nil
 	}
 	if v.gaps {
-		return nil // compaction may have taken markers, and transactions' first records
+		return nil // compaction may have removed markers and first records
 	}
 	for _, e := range entries {
 		if !markers[e.LastOffset] {
-			v.found(name, e.LastOffset, "no marker is there, which an aborted transaction of producer %d should end with", e.ProducerID)
+			v.found(name, e.LastOffset, "no marker at the end of the aborted transaction of producer %d", e.ProducerID)
 		}
 	}
 	for _, want := range aborted {
 		if !slices.ContainsFunc(entries, func(e index.TxnEntry) bool {
 			return e.ProducerID == want.ProducerID && e.FirstOffset <= want.FirstOffset && e.LastOffset == want.LastOffset
 		}) {
-			v.found(name, want.LastOffset, "the aborted transaction of producer %d from offset %d is not in it", want.ProducerID, want.FirstOffset)
+			v.found(name, want.LastOffset, "the aborted transaction of producer %d from offset %d is missing", want.ProducerID, want.FirstOffset)
 		}
 	}
 	return nil
 }
 
-// read reads a file; a missing one is empty, since all but logs can be rebuilt.
+// read returns a file's content. A missing file counts as empty, since it can be rebuilt.
 func (v *verifier) read(name string) ([]byte, error) {
 	data, err := vfs.ReadFile(v.fs, filepath.Join(v.dir, name))
 	if isNotExist(err) || err == io.EOF {
@@ -296,7 +295,7 @@ func (v *verifier) read(name string) ([]byte, error) {
 	return data, err
 }
 
-// snapshotsTo compares the producer snapshots up to an offset with what the batches before them tell.
+// snapshotsTo checks the producer snapshots up to offset against the replayed state.
 func (v *verifier) snapshotsTo(offset int64) error {
 	for len(v.snapshots) > 0 && v.snapshots[0] <= offset {
 		at := v.snapshots[0]
@@ -311,7 +310,7 @@ func (v *verifier) snapshotsTo(offset int64) error {
 			v.found(name, -1, "%v", err)
 			continue
 		}
-		// What lies beyond the end, or below the first batch, a start drops or takes on trust.
+		// Snapshots outside the range of the batches cannot be checked.
 		if at <= v.nextOffset {
 			v.compare(name, at, &p)
 		}
@@ -319,7 +318,8 @@ func (v *verifier) snapshotsTo(offset int64) error {
 	return nil
 }
 
-// compare says where a snapshot contradicts the batches below it. A producer that is not in it may have expired.
+// compare reports differences between a snapshot and the replayed state. Missing producers may have expired and are
+// ignored.
 func (v *verifier) compare(name string, at int64, p *producer.Table) {
 	for id, st := range p.ByID {
 		if last, ok := st.LastBatch(); ok && last.LastOffset >= at {
@@ -335,16 +335,16 @@ func (v *verifier) compare(name string, at int64, p *producer.Table) {
 		g, gok := got.LastBatch()
 		switch {
 		case got.Epoch < want.Epoch:
-			v.found(name, -1, "producer %d has epoch %d, its batches %d", id, got.Epoch, want.Epoch)
+			v.found(name, -1, "producer %d has epoch %d, but its batches have epoch %d", id, got.Epoch, want.Epoch)
 		case got.Epoch == want.Epoch && wok && (!gok || g.LastOffset < w.LastOffset || !v.gaps && (g.LastOffset != w.LastOffset || g.LastSequence != w.LastSequence)):
-			v.found(name, w.LastOffset, "producer %d has its last batch there, with sequence %d; the snapshot says offset %d, sequence %d", id, w.LastSequence, g.LastOffset, g.LastSequence)
+			v.found(name, w.LastOffset, "producer %d has its last batch at this offset, with sequence %d; the snapshot has offset %d, sequence %d", id, w.LastSequence, g.LastOffset, g.LastSequence)
 		case !v.gaps && want.TxnFirstOffset != got.TxnFirstOffset && (got.TxnFirstOffset < 0 || got.TxnFirstOffset >= v.firstSeen):
 			v.found(name, want.TxnFirstOffset, "producer %d has an open transaction since offset %d, the snapshot says %d (-1: none)", id, want.TxnFirstOffset, got.TxnFirstOffset)
 		}
 	}
 }
 
-// epochs compares the checkpoint with the batches: each epoch that a batch has must begin there, or before it.
+// epochs checks that the checkpoint assigns each batch its leader epoch.
 func (v *verifier) epochs() error {
 	data, err := v.read(epoch.CheckpointName)
 	if err != nil {
@@ -361,14 +361,14 @@ func (v *verifier) epochs() error {
 			continue
 		}
 		if first, any := c.Earliest(); !any || !ok && e.StartOffset < first.StartOffset {
-			continue // below the log start, perhaps: the bytes go with the segment
+			continue // possibly below the log start offset
 		}
 		v.found(epoch.CheckpointName, e.StartOffset, "batches have leader epoch %d, the checkpoint says %v", e.Epoch, c)
 	}
 	return nil
 }
 
-// topicID reads partition.metadata; without it, or with a damaged one, nobody can tell whose the records are.
+// topicID checks that a non-empty log has a valid partition.metadata.
 func (v *verifier) topicID() error {
 	_, err := ReadPartitionMetadata(v.fs, v.dir)
 	var disk *fs.PathError

@@ -11,9 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// View is all that a reader needs of a log at one instant. It is immutable, and so are the bytes it shows: not
-// even a truncation changes them while the view is held. Any number of goroutines may use one view; each View()
-// needs one Release, after which neither the view nor any Data read from it may be used.
+// View is an immutable snapshot of a log, safe for concurrent use. Its bytes survive even truncation. Each Log.View
+// call needs one Release, which also invalidates any Data read from the view.
 type View struct {
 	// LogStartOffset <= LocalLogStartOffset <= EndOffset; LogStartOffset <= HighWatermark <= EndOffset;
 	// LastStableOffset <= HighWatermark.
@@ -22,8 +21,8 @@ type View struct {
 	EndOffset           int64
 	HighWatermark       int64
 	LastStableOffset    int64
-	// AckEnd is how far records may be acknowledged, and the high watermark of a leader may rise: up to EndOffset, unless
-	// flush.messages asks for a flush that is still under way.
+	// AckEnd bounds acknowledgements and a leader's high watermark. It equals EndOffset unless a flush required by
+	// flush.messages is pending.
 	AckEnd int64
 	// Epochs is the leader epoch cache.
 	Epochs epoch.Cache
@@ -33,15 +32,15 @@ type View struct {
 	log    *Log
 	list   *segmentList
 	active segmentState
-	// firstBase is the first segment's base; a closed log's view has it without having the segment.
+	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
 	firstBase int64
 	closed    bool
 	unfilled  bool // of mutantLazyLargest
 	refs      atomic.Int64
 }
 
-// acquire adds a reader, unless the last one has gone: then the view is no longer the published one, and the
-// caller looks again. A view's memory is never reused for another, so a stale pointer finds a count of zero.
+// acquire adds a reference. It returns false if the view was replaced and fully released, and the caller must reload.
+// Views are never reused, so this is safe on a stale pointer.
 func (v *View) acquire() bool {
 	for {
 		n := v.refs.Load()
@@ -54,7 +53,7 @@ func (v *View) acquire() bool {
 	}
 }
 
-// Release ends the use of the view.
+// Release drops a reference to the view. It panics if called too often.
 func (v *View) Release() {
 	switch n := v.refs.Add(-1); {
 	case n == 0:
@@ -64,7 +63,7 @@ func (v *View) Release() {
 	}
 }
 
-// state is segment i as this view shows it.
+// state returns the state of segment i in this view.
 func (v *View) state(i int) *segmentState {
 	if i == len(v.list.segs)-1 {
 		return &v.active
@@ -72,7 +71,7 @@ func (v *View) state(i int) *segmentState {
 	return &v.list.segs[i].sealed
 }
 
-// largest is the largest timestamp of segment i.
+// largest returns the max timestamp of segment i.
 func (v *View) largest(i int) timestampOffset {
 	if mutantLazyLargest {
 		return v.fillLargest(v.list.segs[i], v.state(i))
@@ -100,13 +99,13 @@ type SegmentInfo struct {
 	LargestTimestamp int64
 }
 
-// segmentList is an immutable list of segments, oldest first and never empty, counted by the views that show it.
+// segmentList is an immutable, reference-counted list of segments, oldest first. It is empty only for a closed log.
 type segmentList struct {
 	segs []*segment
 	refs atomic.Int64
 }
 
-// newSegmentList makes a list with one reference, its maker's.
+// newSegmentList returns a list with one reference, owned by the caller.
 func newSegmentList(segs []*segment) *segmentList {
 	l := &segmentList{segs: segs}
 	l.refs.Store(1)
@@ -126,7 +125,7 @@ func (l *segmentList) release() {
 
 func (l *segmentList) last() *segment { return l.segs[len(l.segs)-1] }
 
-// find is the index of the segment with the greatest base <= offset; 0 below all.
+// find returns the index of the last segment with base <= offset, or 0 if there is none.
 func (l *segmentList) find(offset int64) int {
 	lo, hi := 0, len(l.segs)
 	for hi-lo > 1 {
@@ -144,8 +143,8 @@ type timestampOffset struct {
 	timestamp, offset int64
 }
 
-// segmentState is what appends change about a segment: a value, copied into each view. The slices only ever grow
-// beyond what a copy can see.
+// segmentState is the mutable state of a segment, copied by value into each view. Its slices are append-only, so copies
+// are unaffected by later writes.
 type segmentState struct {
 	size    int64 // bytes
 	end     int64 // offset after the last batch; base when empty
@@ -159,22 +158,20 @@ type segmentState struct {
 type segment struct {
 	base int64
 	file vfs.File
-	// lent is file as readers outside get it.
+	// lent wraps file for readers outside this package.
 	lent vfs.File
 	refs atomic.Int64
-	// sealed is the state of a segment that is not the last one; set before the list that has it in such a place
-	// is published.
+	// sealed is the final state of a rolled segment. It is set before the roll is published.
 	sealed segmentState
 }
 
-// lentFile is a segment's file in the hands of whoever sends it to a client: that it cannot be read any more is the
-// directory's matter.
+// lentFile wraps a segment file used by the network layer, so that read errors take the directory offline.
 type lentFile struct {
 	vfs.File
 	l *Log
 }
 
-// ReadAt reports an error of the disk before it returns it.
+// ReadAt implements io.ReaderAt and passes I/O errors to ReadFailed.
 func (f lentFile) ReadAt(p []byte, off int64) (int, error) {
 	n, err := f.File.ReadAt(p, off)
 	if err != nil && err != io.EOF {
@@ -183,12 +180,12 @@ func (f lentFile) ReadAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// ReadFailed takes the log's directory offline: the file was read past ReadAt, and the disk failed.
+// ReadFailed takes the log directory offline. Call it when a read that bypasses ReadAt, such as sendfile, fails.
 func (f lentFile) ReadFailed(err error) {
 	f.l.readFailed(&StorageError{Dir: f.l.logDir, Op: "read", Err: err, Offline: true})
 }
 
-// Lend lends the file to sendfile.
+// Lend returns the underlying file for sendfile. It stays open until done is called.
 func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 	if h, is := f.File.(*handle); is {
 		return h.Lend()
@@ -197,7 +194,7 @@ func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 	return file, func() {}, ok
 }
 
-// hold keeps the segment's files open for those who still read them: their names are about to go.
+// pin keeps the segment's files open for existing readers before the files are renamed.
 func (s *segment) hold() {
 	holdFile(s.file)
 	if f := s.sealed.offsets.File; f != nil {

@@ -7,23 +7,23 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// BallastName is a file of nothing that takes part of the reserve, so that no other process can: cutting it makes the
-// room that a start, or a change of the metadata, needs on a disk that is full to the last byte.
+// BallastName is the reserve file, which preallocates part of the reserve. Shrinking it lets the node start or write
+// metadata on a completely full disk.
 const BallastName = ".stele-reserve"
 
 const (
 	MostBallast = 1 << 20
-	// BallastSlice is how much of it is given up at a time.
+	// BallastSlice is the number of bytes released at a time.
 	BallastSlice = 128 << 10
 )
 
-// tendBallast writes the ballast when there is room for it above the reserve. r.mu is held.
+// ensureBallast writes the reserve file if there is space above the reserve. The caller holds r.mu.
 func (r *Monitor) tendBallast() {
 	size := min(MostBallast, r.ladder.limits.Reserve)
 	if r.ballast || !r.known || size <= 0 || r.usable < r.ladder.limits.Reserve+2*size {
 		return
 	}
-	r.ballast = true // or as good as that: a failure here is not tried again every second
+	r.ballast = true // also on failure, to avoid retrying every second
 	if Ballast(r.fs, r.path) >= size {
 		return
 	}
@@ -33,7 +33,7 @@ func (r *Monitor) tendBallast() {
 	}
 }
 
-// Ballast is the size of the ballast in a log directory, 0 without one.
+// Ballast returns the size of the reserve file in dir, or 0 if there is none.
 func Ballast(fsys vfs.FS, dir string) int64 {
 	info, err := fsys.Stat(filepath.Join(dir, BallastName))
 	if err != nil {
@@ -42,7 +42,7 @@ func Ballast(fsys vfs.FS, dir string) int64 {
 	return info.Size()
 }
 
-// ReleaseBallast gives up a slice of the ballast of a directory, and says whether there was any.
+// ReleaseBallast shrinks the reserve file in dir by BallastSlice and reports whether it succeeded.
 func ReleaseBallast(fsys vfs.FS, dir string) bool {
 	name := filepath.Join(dir, BallastName)
 	f, err := fsys.OpenFile(name, os.O_RDWR, 0)

@@ -9,31 +9,31 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// lookInterval is the least time between two looks at a volume for the sake of a write; in between, what was written is
-// counted. Far from the limits, WatchRoom's look every second is the only one.
+// sampleInterval is the minimum time between free-space samples triggered by writes. In between, usage is estimated
+// from admitted bytes. Far from the limits, only Refresh samples.
 const lookInterval = 20 * time.Millisecond
 
-// Monitor is the free space of one log directory: it samples the volume, and admits clients' writes as the ladder says.
-// All methods may be called concurrently, and on nil, which admits everything.
+// Monitor samples the free space of one log directory and admits writes. It is safe for concurrent use. A nil Monitor
+// admits everything.
 type Monitor struct {
 	fs   vfs.FS
 	path string
 
-	// slack is how many bytes may still be admitted without a look at anything else.
+	// slack is the number of bytes that the lock-free fast path may still admit.
 	slack             atomic.Int64
-	refused, throttle atomic.Int64 // writes refused; nanoseconds that writers were told to wait
+	refused, throttle atomic.Int64 // rejected writes; total throttle time in nanoseconds
 
 	mu      sync.Mutex
 	limits  Limits
 	ladder  policy
 	pacer   pacer
 	looked  time.Time
-	known   bool // the volume tells how much of it is free
+	known   bool // the last sample succeeded
 	total   int64
-	usable  int64 // when it was looked at
-	granted int64 // slack as it was set last
-	written int64 // admitted since, beyond granted
-	ballast bool  // the file that keeps room for the next start is there
+	usable  int64 // free bytes at the last sample
+	granted int64 // initial value of slack
+	written int64 // bytes admitted beyond granted
+	ballast bool  // the reserve file has been written
 }
 
 func NewMonitor(fsys vfs.FS, path string, limits Limits) *Monitor {
@@ -44,7 +44,8 @@ func NewMonitor(fsys vfs.FS, path string, limits Limits) *Monitor {
 	return r
 }
 
-// Admit lets a client write n bytes at now, and says how long it must then wait, or refuses with a *NoRoomError.
+// Admit accounts for a write of n bytes and returns the throttle time, or a *FullError if the write would use the
+// reserve.
 func (r *Monitor) Admit(n int, now func() time.Time) (time.Duration, error) {
 	if r == nil || r.slack.Add(-int64(n)) > 0 {
 		return 0, nil
@@ -76,19 +77,19 @@ func (r *Monitor) Admit(n int, now func() time.Time) (time.Duration, error) {
 	return wait, nil
 }
 
-// free estimates what is left: the last sample less what was admitted since. mu is held.
+// free returns the last sample minus the bytes admitted since. The caller holds mu.
 func (r *Monitor) free() int64 {
 	return r.usable - r.written - (r.granted - max(0, r.slack.Load()))
 }
 
-// grant sets what may be admitted without a look. mu is held.
+// grant resets the fast path's allowance. The caller holds mu.
 func (r *Monitor) grant(free int64) {
 	r.usable, r.written = free, 0
 	r.granted = r.ladder.slack(free)
 	r.slack.Store(r.granted)
 }
 
-// look samples the volume. mu is held.
+// sample reads the volume's free space and reports whether the level changed. The caller holds mu.
 func (r *Monitor) look(at time.Time) (changed bool) {
 	r.looked = at
 	if r.limits == (Limits{}) {
@@ -98,7 +99,7 @@ func (r *Monitor) look(at time.Time) (changed bool) {
 	}
 	total, usable, err := r.fs.Usage(r.path)
 	if err != nil || total <= 0 {
-		// Not knowing refuses nothing: the disk says itself when it is full.
+		// Free space is unknown: admit all writes and rely on ENOSPC.
 		r.known = false
 		r.slack.Store(math.MaxInt64)
 		return false
@@ -109,21 +110,21 @@ func (r *Monitor) look(at time.Time) (changed bool) {
 	return changed
 }
 
-// Status is how much room a log directory has, and how that changes.
+// Status describes a log directory's free space and its trend.
 type Status struct {
 	Path  string
 	Level Level
-	// Total and Usable are bytes of the volume, Limits those in force on it.
+	// Total and Usable are the volume's size and free space in bytes. Limits are the effective thresholds.
 	Total, Usable int64
 	Limits        Limits
-	// BytesPerSecond is the bytes per second that the volume has been losing; negative: winning. HasPace says that it is known,
-	// which takes some seconds.
+	// BytesPerSecond is the fill rate, negative if space is being freed. It is valid if HasRate is set, after about ten
+	// seconds.
 	BytesPerSecond float64
 	HasRate        bool
-	// TimeLeft is when clients' writes will be refused at that pace, if HasTimeLeft.
+	// TimeLeft forecasts the time until writes are rejected. It is valid if HasTimeLeft is set.
 	TimeLeft    time.Duration
 	HasTimeLeft bool
-	// Refused counts the writes that were refused since the start, and Throttled the time that writers were told to wait.
+	// Rejected counts rejected writes and Throttled sums throttle time, both since startup.
 	Refused   int64
 	Throttled time.Duration
 }

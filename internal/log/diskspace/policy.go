@@ -9,18 +9,18 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Level is how far up the ladder towards a full disk a log directory stands.
+// Level is the severity of a log directory's disk usage.
 type Level int32
 
-// The levels, each with what it does beside those before it.
+// Levels in increasing severity. Each adds to the measures of the previous one.
 const (
-	// Plenty does nothing.
+	// Plenty means that no action is needed.
 	Plenty Level = iota
-	// Filling warns: at the present pace clients' writes will be refused within forecastNear.
+	// Filling warns that writes will be rejected within forecastNear at the current fill rate.
 	Filling
-	// SoftLimit runs retention early, deletes files without their delay, and slows producers.
+	// SoftLimit runs retention early, skips file.delete.delay.ms and throttles producers.
 	SoftLimit
-	// Reserve refuses clients' writes; what is left is for everything else.
+	// Reserve rejects client writes and keeps the remaining space for internal writes.
 	Reserve
 )
 
@@ -28,8 +28,8 @@ func (l Level) String() string {
 	return [...]string{"plenty", "filling", "soft limit", "reserve"}[l]
 }
 
-// Limits are the free bytes of a volume at which a log directory on it takes measures. A negative limit stands for
-// one that fits the volume, 0 for none.
+// Limits are free-space thresholds in bytes. A negative value selects a default based on the volume size; 0 disables
+// the threshold.
 type Limits struct {
 	Soft, Reserve int64
 }
@@ -39,8 +39,8 @@ const (
 	mostSoft    = 2 << 30
 )
 
-// on are the limits for a volume of total bytes: a hundredth of it in reserve and a twentieth as the soft limit, on
-// large ones 256 MiB and 2 GiB, unless they were given. The soft limit is never below the reserve.
+// resolve fills in the defaults for a volume of total bytes: a reserve of 1% (at most 256 MiB) and a soft limit of 5%
+// (at most 2 GiB). An enabled soft limit is never below the reserve.
 func (l Limits) on(total int64) Limits {
 	if l.Reserve < 0 {
 		l.Reserve = min(total/100, mostReserve)
@@ -55,30 +55,29 @@ func (l Limits) on(total int64) Limits {
 }
 
 const (
-	// forecastNear is how near the end must be for a warning, and forecastFar for the warning to end.
+	// The Filling warning starts when the forecast drops below forecastNear and ends above forecastFar.
 	forecastNear = 6 * time.Hour
 	forecastFar  = 24 * time.Hour
-	// forecastReach is how many times as far ahead as it has looked back a forecast may see.
+	// forecastReach limits a forecast to this multiple of the observed period.
 	forecastReach = 72
-	// forecastStep and forecastSteps make the stretch that is looked back on: ten minutes.
+	// forecastStep and forecastSteps define the ten-minute sample window.
 	forecastStep  = 10 * time.Second
 	forecastSteps = 60
 
-	// slowingTime is the time in which producers, slowed down, may take what lies between them and the reserve; since
-	// that is looked at again all the time, they come ever closer and ever slower.
+	// throttleHorizon sets the throttled rate: the space above the reserve divided by this time. The rate therefore
+	// decays as the disk fills.
 	slowingTime = time.Minute
-	// slowestRate is the bytes per second that they are always given.
+	// minRate is the lowest throttled rate in bytes per second.
 	slowestRate = 16 << 10
-	// longestThrottle is the longest that one request is held.
+	// maxThrottle caps the delay of one request.
 	longestThrottle = 5 * time.Second
 )
 
-// policy decides what is done about a volume that fills: a pure state machine over samples of how much of it is free.
+// policy is a pure state machine that derives the Level from free-space samples.
 type policy struct {
-	limits Limits // in force, for the volume's size
+	limits Limits // resolved for the volume's size
 	level  Level
-	// wanted is the size of the largest write that the reserve has refused since it was entered: it is left when there
-	// is room for that.
+	// wanted is the largest write rejected at the Reserve level. The level is kept until that write would fit.
 	wanted int64
 	past   []roomSample // at least forecastStep apart, oldest first
 	newest roomSample
@@ -89,7 +88,7 @@ type roomSample struct {
 	free int64
 }
 
-// observe takes a sample, whose time must not lie before the last one's, and says whether the level has changed.
+// observe records a sample and reports whether the level changed. Sample times must not decrease.
 func (l *policy) observe(at time.Time, limits Limits, total, free int64) (changed bool) {
 	l.limits = limits.on(total)
 	l.newest = roomSample{at, free}
@@ -102,7 +101,7 @@ func (l *policy) observe(at time.Time, limits Limits, total, free int64) (change
 	return l.settle(free)
 }
 
-// settle sets the level for so many free bytes. A level that was entered at a limit is left a little above it.
+// settle updates the level, with hysteresis, and reports whether it changed.
 func (l *policy) settle(free int64) (changed bool) {
 	before := l.level
 	above := func(level Level, limit, margin int64) bool {
@@ -132,7 +131,7 @@ func (l *policy) settle(free int64) (changed bool) {
 	return l.level != before
 }
 
-// refuses says whether a client's write of n bytes must be refused with so many free: it would take of the reserve.
+// rejects reports whether a write of n bytes must be rejected, and if so enters the Reserve level.
 func (l *policy) refuses(n, free int64) bool {
 	if l.limits.Reserve <= 0 || l.level != Reserve && free-n >= l.limits.Reserve {
 		return false
@@ -141,8 +140,8 @@ func (l *policy) refuses(n, free int64) bool {
 	return true
 }
 
-// pace is how many bytes per second the volume has lost over the stretch that is looked back on, negative when it has
-// won some; ok is false while the stretch is too short to tell.
+// fillRate returns the bytes consumed per second over the sample window, negative if space was freed. It returns false
+// while the window is too short.
 func (l *policy) pace() (perSecond float64, ok bool) {
 	if len(l.past) == 0 {
 		return 0, false
@@ -154,8 +153,8 @@ func (l *policy) pace() (perSecond float64, ok bool) {
 	return float64(l.past[0].free-l.newest.free) / seen.Seconds(), true
 }
 
-// timeLeft is when clients' writes will be refused at the present pace. It is not known when the volume does not fill,
-// or so slowly that what has been seen of it does not tell.
+// timeLeft forecasts the time until the reserve is reached. It returns false if the volume is not filling or the
+// forecast exceeds forecastReach.
 func (l *policy) timeLeft() (left time.Duration, ok bool) {
 	pace, ok := l.pace()
 	if !ok || pace <= 0 {
@@ -168,7 +167,7 @@ func (l *policy) timeLeft() (left time.Duration, ok bool) {
 	return saturate.Seconds(seconds), true
 }
 
-// rate is how many bytes per second producers get with so many bytes free; ok is false when they get what they want.
+// rate returns the produce rate limit in bytes per second, or false if there is none.
 func (l *policy) rate(free int64) (perSecond float64, ok bool) {
 	if l.level < SoftLimit {
 		return 0, false
@@ -176,11 +175,11 @@ func (l *policy) rate(free int64) (perSecond float64, ok bool) {
 	return max(float64(free-l.limits.Reserve)/slowingTime.Seconds(), slowestRate), true
 }
 
-// leastSlack is what is left to be written without a look when a limit is near, in bytes.
+// minSlack is the smallest fast path allowance in bytes, unless a limit is closer.
 const leastSlack = 1 << 20
 
-// slack is how many bytes may be written before the volume should be looked at again: half of what lies above the next
-// limit, since a write takes more of a volume than its bytes: indexes, snapshots, ends of blocks.
+// slack returns the bytes that may be written before the next sample. It is half the distance to the next limit, to
+// allow for indexes, snapshots and block rounding.
 func (l *policy) slack(free int64) int64 {
 	if l.level >= SoftLimit {
 		return 0
@@ -189,27 +188,25 @@ func (l *policy) slack(free int64) int64 {
 	return max(above/2, min(above, leastSlack))
 }
 
-// pacer holds writers to a rate together, by telling each how long to wait after its write. The zero value is ready.
+// pacer limits the combined rate of all writers. The zero value is ready.
 type pacer struct{ bucket quota.Bucket }
 
-// took notes n bytes written at now under the rate, and says how long their writer must wait: nothing for what comes to
-// no more than a second's worth.
+// took accounts for n bytes and returns the writer's delay. It allows a burst of one second.
 func (p *pacer) took(n int64, perSecond float64, now time.Time) time.Duration {
 	p.bucket.Refill(now, perSecond, perSecond)
 	p.bucket.TakeUpTo(float64(n), perSecond*longestThrottle.Seconds())
 	return p.bucket.Delay()
 }
 
-// FullError says that a client's write was refused because the free space of its log directory is down to the
-// reserve. It is a full disk to IsFull: writes come back by themselves when there is room.
+// FullError reports a write rejected because free space has reached the reserve. Writes resume when space is freed.
 type FullError struct {
-	// Usable is what the volume has left, in bytes, and Reserve what is kept of that.
+	// Usable is the free space and Reserve the threshold, in bytes.
 	Usable, Reserve int64
 }
 
 func (e *FullError) Error() string {
-	return fmt.Sprintf("the disk is full: %d bytes are free and %d are kept in reserve (log.dir.reserve.bytes); writes go on by themselves when there is room", e.Usable, e.Reserve)
+	return fmt.Sprintf("the disk is full: %d bytes are free and %d are kept in reserve (log.dir.reserve.bytes); writes resume when space is freed", e.Usable, e.Reserve)
 }
 
-// Is makes it a full disk.
+// Is matches syscall.ENOSPC.
 func (e *FullError) Is(target error) bool { return target == syscall.ENOSPC }

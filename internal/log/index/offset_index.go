@@ -10,18 +10,17 @@ import (
 
 const OffsetEntrySize = 8
 
-// OffsetEntry says that the batch whose last offset is base+rel starts at position pos of the segment.
+// OffsetEntry maps a batch's last offset, relative to the segment base, to the batch's byte position.
 type OffsetEntry struct {
 	RelativeOffset, Position int32
 }
 
-// Offsets finds the position to start looking for an offset. It is a cache: without entries, or without some
-// of them, lookups are slower and not different. The entries are in memory, or, in large sealed segments, in the
-// file, which is then open for as long as the segment is.
+// Offsets is a sparse offset index. Missing entries make lookups slower but not incorrect. Entries are held in memory
+// or, for large sealed segments, read from File.
 type Offsets struct {
 	Entries []OffsetEntry
-	File    vfs.File // nil: entries is all
-	Count   int      // of entries in file
+	File    vfs.File // nil if Entries holds the index
+	Count   int      // number of entries in File
 }
 
 func (x *Offsets) Len() int {
@@ -42,7 +41,7 @@ func (x *Offsets) At(i int) (OffsetEntry, error) {
 	return parseOffsetEntry(b[:]), nil
 }
 
-// search is the first entry for which after says true; after must be false, then true along the index.
+// search returns the index of the first entry for which the monotonic predicate after is true.
 func (x *Offsets) search(after func(OffsetEntry) bool) (int, error) {
 	var failed error
 	i := sort.Search(x.Len(), func(i int) bool {
@@ -56,7 +55,7 @@ func (x *Offsets) search(after func(OffsetEntry) bool) (int, error) {
 	return i, failed
 }
 
-// Lookup is the position of the last indexed batch whose last offset is <= base+rel; 0 without one.
+// Lookup returns the position of the last indexed batch whose relative last offset is <= rel, or 0.
 func (x *Offsets) Lookup(rel int64) (int64, error) {
 	i, err := x.search(func(e OffsetEntry) bool { return int64(e.RelativeOffset) > rel })
 	if err != nil || i == 0 {
@@ -66,7 +65,7 @@ func (x *Offsets) Lookup(rel int64) (int64, error) {
 	return int64(e.Position), err
 }
 
-// OffsetAfter is the relative offset of the first entry whose position is >= pos.
+// OffsetAfter returns the relative offset of the first entry whose position is >= pos.
 func (x *Offsets) OffsetAfter(pos int64) (rel int64, ok bool, err error) {
 	i, err := x.search(func(e OffsetEntry) bool { return int64(e.Position) >= pos })
 	if err != nil || i == x.Len() {
@@ -89,8 +88,8 @@ func FormatOffsetEntries(entries []OffsetEntry) []byte {
 	return b
 }
 
-// ParseOffsetIndex reads a whole index file of a segment of logSize bytes. Zeros at the end, which Kafka leaves in
-// the index of an active segment when it is killed, are dropped.
+// ParseOffsetIndex decodes and validates the offset index of a segment of logSize bytes. It ignores the trailing zeros
+// of an index preallocated by Kafka.
 func ParseOffsetIndex(data []byte, logSize int64) ([]OffsetEntry, error) {
 	if len(data)%OffsetEntrySize != 0 {
 		return nil, fmt.Errorf("%d bytes are not a multiple of %d", len(data), OffsetEntrySize)

@@ -11,15 +11,13 @@ import (
 
 const TimeEntrySize = 12
 
-// TimeEntry says that no record up to and including the batch whose last offset is base+rel is later than
-// timestamp.
+// TimeEntry holds the max timestamp (Unix ms) of the segment's records up to and including RelativeOffset.
 type TimeEntry struct {
 	Timestamp      int64
 	RelativeOffset int32
 }
 
-// Times finds the offset from which to look for a timestamp. Like the offset index it is a cache, kept in
-// memory or in its file.
+// Times is a sparse time index. Like Offsets, it is held in memory or read from File.
 type Times struct {
 	Entries []TimeEntry
 	File    vfs.File
@@ -44,7 +42,7 @@ func (x *Times) At(i int) (TimeEntry, error) {
 	return parseTimeEntry(b[:]), nil
 }
 
-// Lookup is the relative offset up to which all records are earlier than timestamp; 0 when none is known to be.
+// Lookup returns the relative offset at which to start scanning for timestamp, or 0.
 func (x *Times) Lookup(timestamp int64) (int64, error) {
 	var failed error
 	i := sort.Search(x.Len(), func(i int) bool {
@@ -75,14 +73,14 @@ func FormatTimeEntries(entries []TimeEntry) []byte {
 	return b
 }
 
-// errZeroTail says that an index ends in zeros: what stood there is lost, or room was made for it.
+// errZeroTail reports an index that was preallocated or lost its last entries.
 var errZeroTail = errors.New("zeros at the end")
 
-// ErrNoTimes says that the time index of a segment with batches has no entry.
+// ErrNoTimes reports an empty time index for a non-empty segment.
 var ErrNoTimes = errors.New("is empty")
 
-// ParseTimeIndex reads a whole time index file. One that ends in zeros is an error: its last entry tells of the latest
-// record.
+// ParseTimeIndex decodes and validates a time index. Trailing zeros are an error, because the last entry must hold the
+// segment's max timestamp.
 func ParseTimeIndex(data []byte) ([]TimeEntry, error) {
 	if len(data)%TimeEntrySize != 0 {
 		return nil, fmt.Errorf("%d bytes are not a multiple of %d", len(data), TimeEntrySize)

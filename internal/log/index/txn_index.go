@@ -11,7 +11,7 @@ const TxnEntrySize = 34
 type TxnEntry struct {
 	ProducerID       int64
 	FirstOffset      int64
-	LastOffset       int64 // the marker's
+	LastOffset       int64 // offset of the abort marker
 	LastStableOffset int64 // after the marker
 }
 
@@ -26,8 +26,8 @@ func FormatTxnEntries(entries []TxnEntry) []byte {
 	return b
 }
 
-// ParseTxnIndex reads a whole transaction index of the segment at base. What only damage can leave is an error: a
-// part of an entry, transactions that end before they begin.
+// ParseTxnIndex decodes the transaction index of the segment at base. It rejects partial, unordered and inconsistent
+// entries.
 func ParseTxnIndex(data []byte, base int64) ([]TxnEntry, error) {
 	if len(data)%TxnEntrySize != 0 {
 		return nil, fmt.Errorf("%d bytes are not a multiple of %d", len(data), TxnEntrySize)
@@ -42,9 +42,9 @@ func ParseTxnIndex(data []byte, base int64) ([]TxnEntry, error) {
 		if e.LastOffset <= last {
 			return nil, fmt.Errorf("entry %d ends at %d, not above %d", len(entries), e.LastOffset, last)
 		}
-		// The marker follows the data, and what is open then began elsewhere.
+		// The marker must follow the data, and no open transaction can start at the marker's offset.
 		if e.FirstOffset < 0 || e.FirstOffset >= e.LastOffset || e.ProducerID < 0 || e.LastStableOffset == e.LastOffset || e.LastStableOffset > e.LastOffset+1 {
-			return nil, fmt.Errorf("entry %d: producer %d from %d to %d, then stable to %d", len(entries), e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset)
+			return nil, fmt.Errorf("invalid entry %d: producer %d, offsets %d to %d, last stable offset %d", len(entries), e.ProducerID, e.FirstOffset, e.LastOffset, e.LastStableOffset)
 		}
 		last = e.LastOffset
 		entries = append(entries, e)

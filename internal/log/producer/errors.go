@@ -30,7 +30,7 @@ func (e *OutOfOrderSequenceError) Error() string {
 // Is matches ErrOutOfOrderSequence.
 func (e *OutOfOrderSequenceError) Is(target error) bool { return target == ErrOutOfOrderSequence }
 
-// InvalidProducerEpochError says that a producer's epoch is older than the one the log knows.
+// InvalidProducerEpochError reports a stale producer epoch (INVALID_PRODUCER_EPOCH).
 type InvalidProducerEpochError struct {
 	ProducerID int64
 	Epoch      int16
@@ -44,7 +44,7 @@ func (e *InvalidProducerEpochError) Error() string {
 // Is matches ErrInvalidProducerEpoch.
 func (e *InvalidProducerEpochError) Is(target error) bool { return target == ErrInvalidProducerEpoch }
 
-// InvalidTxnStateError says that a batch and the producer's transaction do not fit together.
+// InvalidTxnStateError reports a batch that conflicts with the producer's transaction state (INVALID_TXN_STATE).
 type InvalidTxnStateError struct {
 	ProducerID int64
 	Reason     string
@@ -57,7 +57,7 @@ func (e *InvalidTxnStateError) Error() string {
 // Is matches ErrInvalidTxnState.
 func (e *InvalidTxnStateError) Is(target error) bool { return target == ErrInvalidTxnState }
 
-// CoordinatorFencedError says that a marker came from an older transaction coordinator than the last one did.
+// CoordinatorFencedError reports a marker with a stale coordinator epoch (TRANSACTION_COORDINATOR_FENCED).
 type CoordinatorFencedError struct {
 	ProducerID     int64
 	Epoch, Current int32

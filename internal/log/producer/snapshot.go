@@ -17,7 +17,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// FormatSnapshot is the content of a producer snapshot file: all producers, each with its last batch only.
+// FormatSnapshot encodes a producer snapshot. The format stores only each producer's last batch.
 func FormatSnapshot(p *Table) []byte {
 	ids := make([]int64, 0, len(p.ByID))
 	for id := range p.ByID {
@@ -47,22 +47,22 @@ func FormatSnapshot(p *Table) []byte {
 	return b
 }
 
-// ParseSnapshot reads a producer snapshot; whatever is not exactly one is an error.
+// ParseSnapshot decodes a producer snapshot and validates its version, CRC, length and entries.
 func ParseSnapshot(data []byte) (Table, error) {
 	be := binary.BigEndian
 	var p Table
 	if len(data) < snapshotHeaderSize {
-		return p, fmt.Errorf("producer snapshot of %d bytes", len(data))
+		return p, fmt.Errorf("producer snapshot is too short: %d bytes", len(data))
 	}
 	if v := be.Uint16(data); v != snapshotVersion {
-		return p, fmt.Errorf("producer snapshot version %d", v)
+		return p, fmt.Errorf("unsupported producer snapshot version %d", v)
 	}
 	if got, want := crc32.Checksum(data[6:], castagnoli), be.Uint32(data[2:]); got != want {
 		return p, fmt.Errorf("producer snapshot CRC is %08x, header says %08x", got, want)
 	}
 	count := int64(int32(be.Uint32(data[6:])))
 	if rest := int64(len(data) - snapshotHeaderSize); count < 0 || count*snapshotEntrySize != rest {
-		return p, fmt.Errorf("producer snapshot announces %d entries in %d bytes", count, rest)
+		return p, fmt.Errorf("producer snapshot entry count %d does not match its %d bytes", count, rest)
 	}
 	if count > 0 {
 		p.ByID = make(map[int64]*State, count)
@@ -73,7 +73,7 @@ func ParseSnapshot(data []byte) (Table, error) {
 		m := BatchMetadata{LastSequence: int32(be.Uint32(d[10:])), LastOffset: int64(be.Uint64(d[14:])),
 			OffsetDelta: int32(be.Uint32(d[22:])), Timestamp: st.LastTimestamp}
 		if st.Id < 0 || p.ByID[st.Id] != nil || m.OffsetDelta < 0 || m.LastOffset < -1 || st.TxnFirstOffset < -1 {
-			return Table{}, fmt.Errorf("producer snapshot entry of producer %d makes no sense", st.Id)
+			return Table{}, fmt.Errorf("invalid snapshot entry for producer %d", st.Id)
 		}
 		if m.LastOffset >= 0 {
 			if m.FirstSequence = m.LastSequence; m.LastSequence >= 0 {

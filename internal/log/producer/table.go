@@ -8,29 +8,29 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// RememberedBatches is how many of a producer's last batches are recognised when they are sent again.
+// RememberedBatches is the number of recent batches per producer kept for duplicate detection.
 const RememberedBatches = 5
 
-// BatchMetadata is what is remembered of a producer's batch. The sequences are -1 in what coordinators write in transactions.
+// BatchMetadata describes a producer's recent batch. Sequences are -1 in batches written by a coordinator.
 type BatchMetadata struct {
 	FirstSequence, LastSequence int32
 	OffsetDelta                 int32
 	LastOffset                  int64
-	Timestamp                   int64 // largest
+	Timestamp                   int64 // max timestamp, Unix ms
 }
 
 func (m BatchMetadata) BaseOffset() int64 { return m.LastOffset - int64(m.OffsetDelta) }
 
-// State is one producer in one partition.
+// State is the state of one producer in one partition.
 type State struct {
 	Id               int64
 	Epoch            int16
 	CoordinatorEpoch int32 // -1: no marker seen
-	LastTimestamp    int64 // as records say; what the snapshot holds
-	LastSeen         int64 // the larger of lastTimestamp and the wall clock at append, ms
-	TxnFirstOffset   int64 // of the open transaction, -1: none
+	LastTimestamp    int64 // max timestamp of the last batch; stored in snapshots
+	LastSeen         int64 // later of LastTimestamp and the append time, Unix ms
+	TxnFirstOffset   int64 // first offset of the open transaction, or -1
 	batches          [RememberedBatches]BatchMetadata
-	Count            int // of batches, oldest first
+	Count            int // entries used in batches, oldest first
 }
 
 func (p *State) LastBatch() (BatchMetadata, bool) {
@@ -49,7 +49,7 @@ func (p *State) Remember(m BatchMetadata) {
 	p.Count++
 }
 
-// Duplicate finds the remembered batch with exactly these sequences.
+// Duplicate returns the recent batch with exactly this sequence range.
 func (p *State) Duplicate(first, last int32) (BatchMetadata, bool) {
 	for i := p.Count - 1; i >= 0; i-- {
 		if m := p.batches[i]; m.FirstSequence == first && m.LastSequence == last {
@@ -59,19 +59,18 @@ func (p *State) Duplicate(first, last int32) (BatchMetadata, bool) {
 	return BatchMetadata{}, false
 }
 
-// openTxn is an undecided transaction; closedTxn one whose marker is in the log but not below the high watermark.
+// openTxn is an ongoing transaction. A closedTxn has a marker that is not yet below the high watermark.
 type openTxn struct{ ProducerID, First int64 }
 type closedTxn struct{ producerID, first, last int64 }
 
 // Table is the producer state of one partition. It belongs to the log's writer. The zero value is empty.
 type Table struct {
 	ByID         map[int64]*State
-	Open         []openTxn // by first offset
+	Open         []openTxn // sorted by first offset
 	unreplicated []closedTxn
 }
 
-// FirstUnstable is the first offset of the earliest transaction that is undecided, or decided above the high
-// watermark.
+// FirstUnstable returns the first offset of the earliest transaction that is ongoing or has an unreplicated marker.
 func (p *Table) FirstUnstable() (int64, bool) {
 	first, ok := int64(0), false
 	if len(p.Open) > 0 {
@@ -85,7 +84,7 @@ func (p *Table) FirstUnstable() (int64, bool) {
 	return first, ok
 }
 
-// SeenMarkers says whether any transaction has ended here.
+// SeenMarkers reports whether any known producer has a transaction marker.
 func (p *Table) SeenMarkers() bool {
 	for _, st := range p.ByID {
 		if st.CoordinatorEpoch >= 0 {
@@ -95,7 +94,7 @@ func (p *Table) SeenMarkers() bool {
 	return false
 }
 
-// Replicated forgets decided transactions whose marker is below the high watermark.
+// Replicated drops completed transactions whose marker is below the high watermark hw.
 func (p *Table) Replicated(hw int64) {
 	if len(p.unreplicated) == 0 {
 		return
@@ -138,7 +137,7 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 	if !client && o.GuardExpired {
 		return nil, &InvalidTxnStateError{b.ProducerID(), "the transaction that was verified with its coordinator has ended"}
 	}
-	// Offsets that a coordinator appends are held to it too: their transaction may have ended since it was seen open.
+	// This also applies to offset commits, whose transaction may have ended since the coordinator checked it.
 	inTxn := st != nil && st.TxnFirstOffset >= 0
 	if o.Unverified && b.IsTransactional() && !(inTxn && st.Epoch == e) {
 		return nil, &InvalidTxnStateError{b.ProducerID(), "transaction is not verified with its coordinator"}
@@ -165,7 +164,7 @@ func (p *Table) Check(b record.Batch, o CheckOptions) (duplicate *BatchMetadata,
 }
 
 func (p *State) checkSequence(e int16, first, last int32) error {
-	// Without a batch of this epoch, and after a bump, only 0 can come.
+	// The first batch of a producer epoch must have sequence 0.
 	expected := int32(0)
 	if m, ok := p.LastBatch(); ok && e == p.Epoch {
 		expected = record.IncrementSequence(m.LastSequence, 1)
@@ -176,8 +175,8 @@ func (p *State) checkSequence(e int16, first, last int32) error {
 	return nil
 }
 
-// CheckMarker says whether the coordinator may write marker m. In transaction.version 2 (v2) it has a newer epoch than
-// the transaction it ends, unless it is sent again (KAFKA-19999), or there is no newer one.
+// CheckMarker validates the epochs of an end marker. In transaction.version 2 (v2) a marker must bump the producer
+// epoch, unless it is a retry (KAFKA-19999) or the epoch is exhausted.
 func (p *Table) CheckMarker(m record.EndTxnMarker, v2 bool) error {
 	st := p.ByID[m.ProducerID]
 	if st == nil {
@@ -205,8 +204,8 @@ func (p *Table) state(id int64, e int16) *State {
 	return st
 }
 
-// Appended notes that b, with its offsets, is in the log. wallMs is the time of the append, or what stands for it in
-// recovery. When b ended a transaction by abort the answer is its index entry.
+// Appended applies a batch that is in the log. wallMs is the append or recovery time. If b aborts a transaction, it
+// returns the transaction index entry.
 func (p *Table) Appended(b record.Batch, wallMs int64) (aborted index.TxnEntry, ok bool) {
 	if !b.HasProducerID() {
 		return index.TxnEntry{}, false
@@ -272,7 +271,7 @@ func (p *Table) removeOpen(first int64) {
 	}
 }
 
-// Expire forgets producers without an open transaction that have not been heard of for expirationMs.
+// Expire removes producers that have no open transaction and have been idle for expirationMs, and returns their number.
 func (p *Table) Expire(nowMs, expirationMs int64) int {
 	n := 0
 	for id, st := range p.ByID {
@@ -284,8 +283,8 @@ func (p *Table) Expire(nowMs, expirationMs int64) int {
 	return n
 }
 
-// KeepBatches takes from the state before a cut or a move the batches that are still in the log. A snapshot has only each
-// producer's last one, and a follower that has just cut its log may be the next leader, to whom all five are sent again.
+// KeepBatches carries over recent batches from the state before a truncation or directory move. A snapshot has only
+// each producer's last batch, but this replica may become leader and receive retries of all five.
 func (p *Table) KeepBatches(before *Table) {
 	for id, st := range p.ByID {
 		last, ok := st.LastBatch()
@@ -301,8 +300,8 @@ func (p *Table) KeepBatches(before *Table) {
 	}
 }
 
-// ForgetDecided closes those transactions of known, which an older snapshot had open, that a newer one has not: the marker
-// that ended them was compacted away, with the data.
+// ForgetDecided closes the transactions in known that are no longer open in a newer snapshot. Replay misses their
+// markers if compaction has removed them.
 func (p *Table) ForgetDecided(known []openTxn, newer *Table) {
 	for _, t := range known {
 		st := p.ByID[t.ProducerID]
