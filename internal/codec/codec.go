@@ -47,13 +47,13 @@ func cachedPlan(t reflect.Type) *structPlan {
 	return p.(*structPlan)
 }
 
-// Tag is one tagged field as it stands on the wire.
+// Tag is an encoded tagged field.
 type Tag struct {
 	Number uint32
 	Value  []byte
 }
 
-// Tags are the tagged fields of a struct that its schema does not name, in rising order.
+// Tags holds a struct's unknown tagged fields, in ascending order.
 type Tags []Tag
 
 type kind uint8
@@ -83,15 +83,15 @@ type fieldPlan struct {
 	tag      int // -1 when the field is not tagged
 	nullable bool
 	def      reflect.Value
-	elem     *fieldPlan // of arrays
+	elem     *fieldPlan // element type of an array
 	sub      *structPlan
 }
 
 type structPlan struct {
 	fields  []fieldPlan // untagged, in wire order
-	tagged  []fieldPlan // by tag
+	tagged  []fieldPlan // sorted by tag
 	unknown int         // index of the Tags field, -1 if there is none
-	minSize int         // least bytes of one value at version 0, for the check of array counts
+	minSize int         // minimum encoded size at version 0; bounds array lengths
 }
 
 var (
@@ -199,7 +199,7 @@ func (f *fieldPlan) minSize() int {
 	return 1
 }
 
-// isDefault says whether a tagged field may be left out.
+// isDefault reports whether a tagged field may be omitted.
 func (f *fieldPlan) isDefault(v reflect.Value) bool {
 	switch f.kind {
 	case kindArray, kindBytes:
@@ -299,8 +299,7 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 	}
 }
 
-// MalformedError says that bytes are not what they claim to be: What names the field, Offset where in the
-// value it went wrong.
+// MalformedError reports invalid input. What names the field and Offset is the byte position.
 type MalformedError struct {
 	What   string
 	Offset int
@@ -310,7 +309,7 @@ func (e *MalformedError) Error() string {
 	return fmt.Sprintf("malformed record: %s at byte %d", e.What, e.Offset)
 }
 
-// reader takes bytes off a value. After the first fault err is set and everything reads as zero.
+// reader decodes a byte slice. After the first error, all reads return zero values.
 type reader struct {
 	b      []byte
 	off    int
@@ -326,7 +325,7 @@ func (r *reader) fail(what string) {
 
 func (r *reader) left() int { return len(r.b) - r.off }
 
-// take returns the next n bytes, or nil when there are not as many.
+// take returns the next n bytes, or nil if the input is too short.
 func (r *reader) take(n int, what string) []byte {
 	if r.err != nil || n < 0 || n > r.left() {
 		r.fail(what)
@@ -350,7 +349,7 @@ func (r *reader) uvarint(what string) uint64 {
 	return v
 }
 
-// length reads a length or count + 1, and checks it against what is left; -1 stands for null.
+// length reads a length or element count and checks it against the remaining input. -1 means null.
 func (r *reader) length(each int, f *fieldPlan) (n int) {
 	what := f.name
 	switch {

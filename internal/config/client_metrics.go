@@ -8,27 +8,27 @@ import (
 	"strings"
 )
 
-// clientMetricsDefs are the settings of a subscription to clients' metrics (config resource type CLIENT_METRICS).
+// clientMetricsDefs are the settings of a client metrics subscription (KIP-714).
 var clientMetricsDefs = []Def{
 	{Name: "interval.ms", Type: Int, Default: new("300000"),
-		Doc: "Time between two pushes of metrics by a client, 100 to 3600000."},
+		Doc: "Interval between a client's metrics pushes, 100 to 3600000."},
 	{Name: "match", Type: List, Default: new(""),
-		Doc: "Clients that are to push: a list of selector=regular expression, all of which must match; empty for every client."},
+		Doc: "Clients to subscribe, as a list of selector=regex that must all match; empty matches every client."},
 	{Name: "metrics", Type: List, Default: new(""),
 		Doc: "Prefixes of the names of the metrics to push; * for all, empty for none."},
 }
 
 var clientMetricsTable = newTable("client metrics", clientMetricsDefs)
 
-// clientSelectors are what a client can be matched by.
+// clientSelectors are the valid selectors in "match".
 var clientSelectors = []string{"client_instance_id", "client_id", "client_software_name", "client_software_version", "client_source_address", "client_source_port"}
 
-// RequestError says that a resource cannot have a setting or value at all: the request is wrong, not the value alone.
+// RequestError reports a setting or value that Kafka rejects with INVALID_REQUEST rather than INVALID_CONFIG.
 type RequestError struct{ Reason string }
 
 func (e *RequestError) Error() string { return e.Reason }
 
-// ValidateClientMetrics checks the settings of one subscription: *RequestError, *ValueError or *CrossError.
+// ValidateClientMetrics validates a subscription's settings. It returns *RequestError, *ValueError or *CrossError.
 func ValidateClientMetrics(overrides map[string]string) error {
 	names := make([]string, 0, len(overrides))
 	for name := range overrides {
@@ -52,13 +52,13 @@ func ValidateClientMetrics(overrides map[string]string) error {
 	for _, pattern := range SplitList(overrides["match"]) {
 		selector, expression, ok := strings.Cut(pattern, "=")
 		if _, err := regexp.Compile(strings.TrimSpace(expression)); !ok || err != nil || !slices.Contains(clientSelectors, strings.TrimSpace(selector)) {
-			return &CrossError{"match", pattern, "it is not selector=regular expression with one of the selectors " + strings.Join(clientSelectors, ", ")}
+			return &CrossError{"match", pattern, "must be selector=regex with one of the selectors " + strings.Join(clientSelectors, ", ")}
 		}
 	}
 	return nil
 }
 
-// DescribeClientMetrics lists every setting of a subscription, by name. Nothing stands in for one that is not set.
+// DescribeClientMetrics returns a subscription's settings, sorted by name. Unset ones have no synonyms.
 func DescribeClientMetrics(overrides map[string]string) []Entry {
 	var out []Entry
 	for _, d := range clientMetricsTable.sorted {

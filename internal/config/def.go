@@ -1,10 +1,12 @@
-// Package config holds every configuration name that Stele knows: one table of definitions for broker,
-// topic and group settings, from which parsing, validation and DescribeConfigs all follow. Names, types
-// and defaults are Apache Kafka's; the few that are ours (http.listen, cluster.id) or whose default
-// differs for a node that runs alone say so in their doc line.
+// Package config defines all broker, topic, group and client metrics settings. Its tables drive parsing, validation,
+// DescribeConfigs and the reference documentation. Names, types and defaults match Apache Kafka, except where a
+// setting's Doc notes otherwise.
 //
-// Everything here is a value or a pure function: no file, environment or clock is read. Tables are built
-// once at start and never change, so every function may be called concurrently.
+// Start with [Def], [Parse] and [Layers]. Precedence is: resource override, per-broker dynamic value, cluster-wide
+// dynamic value, static value, default.
+//
+// Files and the environment are passed in through [Sources]. The tables are immutable, so all functions are safe for
+// concurrent use.
 package config
 
 import (
@@ -19,7 +21,7 @@ import (
 // Type is the type of a configuration value, numbered as in DescribeConfigs responses.
 type Type int8
 
-// The types of DescribeConfigs.
+// Value types.
 const (
 	UnknownType Type = 0
 	Boolean     Type = 1
@@ -42,7 +44,7 @@ func (t Type) String() string {
 	return typeNames[t]
 }
 
-// Scope says how a broker setting may change while the broker runs.
+// Scope is a broker setting's dynamic update mode (KIP-226).
 type Scope int8
 
 const (
@@ -58,7 +60,7 @@ func (s Scope) String() string {
 	return [...]string{"read-only", "per-broker", "cluster-wide"}[s]
 }
 
-// Def is one definition. A nil Default means null: not set and no value.
+// Def defines a setting. A nil Default means null.
 type Def struct {
 	Name    string
 	Type    Type
@@ -66,7 +68,7 @@ type Def struct {
 	Check   Check
 	Scope   Scope
 	Doc     string
-	// Internal settings are known and parsed but not listed.
+	// Internal settings are parsed but hidden from listings.
 	Internal bool
 	// Support is zero for a setting that takes effect.
 	Support Support
@@ -74,18 +76,17 @@ type Def struct {
 	Alternates []Alternate
 }
 
-// Alternate is a second name under which a setting may be given, in another unit: the value of the
-// setting is the alternate's times Factor (0 means the text is taken as it is).
+// Alternate is a synonym of a setting. Its value is multiplied by Factor to convert units; 0 means no conversion.
 type Alternate struct {
 	Name   string
 	Factor int64
 }
 
-// Sensitive says that the value must not be shown.
+// Sensitive reports whether the value must be hidden.
 func (d *Def) Sensitive() bool { return d.Type == Password }
 
-// Check is the permitted range of a value: its text form, and the test on the parsed value (bool, int64,
-// float64, string or []string). The zero Check permits everything.
+// Check validates a parsed value (bool, int64, float64, string or []string). Text describes the valid range. The zero
+// Check accepts everything.
 type Check struct {
 	Text string
 	ok   func(v any) bool
@@ -115,7 +116,7 @@ func between(min, max int64) Check {
 	}}
 }
 
-// eitherOrBetween permits one number outside a range, such as "the codec's own default level".
+// eitherOrBetween accepts [min, max] and one sentinel value outside it.
 func eitherOrBetween(alone, min, max int64) Check {
 	return Check{fmt.Sprintf("[%d,...,%d] or %d", min, max, alone), func(v any) bool {
 		n, isInt := v.(int64)
@@ -175,7 +176,7 @@ var replicaList = Check{"* or partition:broker, ...", func(v any) bool {
 	return !slices.ContainsFunc(list, func(s string) bool { return !partitionAndBroker.MatchString(s) })
 }}
 
-// ValueError says that a value does not fit its definition: Allowed is the permitted range, or the type.
+// ValueError reports an invalid value. Allowed describes the valid range or type.
 type ValueError struct {
 	Name    string
 	Value   string
@@ -186,7 +187,7 @@ func (e *ValueError) Error() string {
 	return fmt.Sprintf("Invalid value %s for configuration %s: must be %s", e.Value, e.Name, e.Allowed)
 }
 
-// UnknownError says that no definition has this name.
+// UnknownError reports an unknown setting name.
 type UnknownError struct {
 	Kind string // "topic", "broker" or "group"
 	Name string
@@ -194,7 +195,7 @@ type UnknownError struct {
 
 func (e *UnknownError) Error() string { return "Unknown " + e.Kind + " config name: " + e.Name }
 
-// CrossError says that two values do not go together.
+// CrossError reports a value that conflicts with another setting or rule.
 type CrossError struct {
 	Name   string
 	Value  string
@@ -251,7 +252,7 @@ func (d *Def) parse(text string) (any, error) {
 	return v, nil
 }
 
-// Validate says whether text is a value of d.
+// Validate returns a *ValueError if text is not a valid value of d.
 func (d *Def) Validate(text string) error {
 	_, err := d.parse(text)
 	return err
@@ -269,7 +270,7 @@ func SplitList(text string) []string {
 	return parts
 }
 
-// table is a set of definitions by name, and their order by name.
+// table indexes the definitions of one resource type.
 type table struct {
 	kind   string
 	byName map[string]*Def

@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// Source says where an effective value came from, numbered as in DescribeConfigs responses.
+// Source is the origin of a value, numbered as in DescribeConfigs responses.
 type Source int8
 
-// The sources of DescribeConfigs.
+// Config sources.
 const (
 	UnknownSource        Source = 0
 	DynamicTopic         Source = 1
@@ -21,15 +21,14 @@ const (
 	DynamicGroup         Source = 8
 )
 
-// Synonym is one of the places a value may come from, under the name it has there. A nil Value is null.
+// Synonym is a candidate value of a setting from one source. A nil Value is null.
 type Synonym struct {
 	Name   string
 	Value  *string
 	Source Source
 }
 
-// Entry is one setting as DescribeConfigs shows it. Value is nil when it is null or sensitive; Synonyms are
-// all places with a value, the effective one first.
+// Entry is a DescribeConfigs entry. Value is nil if null or sensitive. Synonyms are in order of precedence.
 type Entry struct {
 	Name      string
 	Value     *string
@@ -41,16 +40,15 @@ type Entry struct {
 	Doc       string
 }
 
-// Layers are the dynamic broker settings under which a topic or group value is looked up.
+// Layers holds the dynamic and static broker settings from which effective values are resolved.
 type Layers struct {
-	// Broker holds the dynamic settings of one broker, Cluster those of all.
+	// Broker holds the per-broker dynamic settings and Cluster the cluster-wide ones.
 	Broker, Cluster map[string]string
-	// Static is the broker's own configuration, nil for defaults alone.
+	// Static is the static configuration. nil means all defaults.
 	Static *Broker
 }
 
-// synonyms lists where broker settings give a value for d, highest precedence first. Within one layer the
-// names stand in their order.
+// synonyms returns the broker-level values of names, ordered by layer precedence and then as in names.
 func (l Layers) synonyms(names []string, sensitive bool) []Synonym {
 	var out []Synonym
 	add := func(name string, value string, source Source) {
@@ -77,11 +75,11 @@ func (l Layers) synonyms(names []string, sensitive bool) []Synonym {
 			}
 		}
 	}
-	// The defaults of other names stand behind what was given; alone they show only behind the first name's own.
+	// An alternate's default is listed only after an explicit value or the primary name's default.
 	for i, name := range names {
 		d := brokerTable.byName[name]
 		if d == nil || d.onlyDynamic() {
-			continue // a throttle is set or is not: no default stands behind it
+			continue // throttles have no default synonym
 		}
 		if d.Default != nil && (i == 0 || len(out) > 0) {
 			add(name, *d.Default, Default)
@@ -113,7 +111,7 @@ func (l Layers) lookup(name string) (string, bool) {
 	return "", false
 }
 
-// onlyDynamic says that a broker setting is set while the broker runs or not at all, as the throttles are.
+// onlyDynamic reports whether d is a dynamic-only setting, such as a replication throttle.
 func (d *Def) onlyDynamic() bool { return d.Internal && d.Scope == ClusterWide }
 
 func brokerDefault(name string) (string, bool) {
@@ -123,7 +121,7 @@ func brokerDefault(name string) (string, bool) {
 	return "", false
 }
 
-// resource resolves the values of a topic or group: its own overrides, then the broker settings that stand in.
+// resource resolves a topic's or group's settings: overrides first, then the corresponding broker settings.
 func (l Layers) resource(t *table, overrides map[string]string) Values {
 	return Values{
 		table: t,
@@ -131,7 +129,7 @@ func (l Layers) resource(t *table, overrides map[string]string) Values {
 			if v, ok := overrides[name]; ok && t.usable(name, v) {
 				return v, true
 			}
-			// A setting that has the same name at the broker is looked up there through its alternates.
+			// Fall back to the broker layers only for names that are declared as alternates.
 			if len(t.aliasOf[name]) > 0 {
 				return l.lookup(name)
 			}
@@ -152,12 +150,12 @@ func (l Layers) EffectiveBroker() Values {
 	return Values{table: brokerTable, lookup: l.lookup, fallback: brokerDefault}
 }
 
-// DescribeTopic lists every setting of a topic, by name, with where its value comes from.
+// DescribeTopic returns a topic's settings and their sources, sorted by name.
 func (l Layers) DescribeTopic(overrides map[string]string) []Entry {
 	return l.describe(topicTable, overrides, DynamicTopic, l.Topic(overrides))
 }
 
-// DescribeGroup lists every setting of a group, by name, with where its value comes from.
+// DescribeGroup returns a group's settings and their sources, sorted by name.
 func (l Layers) DescribeGroup(overrides map[string]string) []Entry {
 	return l.describe(groupTable, overrides, DynamicGroup, l.Group(overrides))
 }
@@ -196,12 +194,12 @@ func alternateNames(d *Def) []string {
 	return names
 }
 
-// DescribeBroker lists every setting of a broker, by name, with where its value comes from. Names that
-// were given and are not known are listed too, as sensitive strings: what they mean is not ours to say.
+// DescribeBroker returns a broker's settings and their sources, sorted by name. Unknown settings are listed as
+// sensitive, since they may hold secrets.
 func (l Layers) DescribeBroker() []Entry {
 	var out []Entry
 	for _, d := range brokerTable.sorted {
-		// Internal settings, and throttles that are only ever set while the broker runs, show when they are set.
+		// Internal settings, including throttles, are listed only if set.
 		if _, set := l.lookup(d.Name); d.Internal && !set {
 			continue
 		}
@@ -210,7 +208,7 @@ func (l Layers) DescribeBroker() []Entry {
 		if len(e.Synonyms) > 0 {
 			e.Source = e.Synonyms[0].Source
 		}
-		// The value is that of this very name: what an alternate says shows among the synonyms.
+		// Use only this exact name for the value. Alternates appear as synonyms.
 		text, ok := l.lookup(d.Name)
 		if !ok && d.Default != nil {
 			text, ok = *d.Default, true
@@ -248,7 +246,7 @@ func (l Layers) DescribeBroker() []Entry {
 	return out
 }
 
-// DescribeClusterBroker lists the dynamic settings of all brokers (config resource broker with an empty name).
+// DescribeClusterBroker returns the cluster-wide dynamic settings (the broker resource with an empty name).
 func DescribeClusterBroker(cluster map[string]string) []Entry {
 	var out []Entry
 	for name, value := range cluster {

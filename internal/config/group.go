@@ -10,36 +10,36 @@ import (
 // groupDefs are the settings a group may have (config resource type GROUP).
 var groupDefs = []Def{
 	{Name: "consumer.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.consumer.heartbeat.interval.ms"),
-		Doc: "Time between two heartbeats of a member of a consumer group."},
+		Doc: "Heartbeat interval of consumer group members."},
 	{Name: "consumer.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.consumer.session.timeout.ms"),
-		Doc: "Silence after which a member of a consumer group is removed."},
+		Doc: "Time without a heartbeat after which a consumer group member is removed."},
 	{Name: "share.auto.offset.reset", Type: String, Default: new("latest"), Check: resetStrategy, Support: needsShare,
 		Doc: "Where a share group starts on a partition it has not read: latest, earliest, or by_duration with an ISO 8601 duration."},
 	{Name: "share.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.share.heartbeat.interval.ms"), Support: needsShare,
-		Doc: "Time between two heartbeats of a member of a share group."},
+		Doc: "Heartbeat interval of share group members."},
 	{Name: "share.isolation.level", Type: String, Default: new("read_uncommitted"), Check: oneOf("read_committed", "read_uncommitted"), Support: needsShare,
 		Doc: "Whether a share group reads records of open transactions."},
 	{Name: "share.record.lock.duration.ms", Type: Int, Default: new("30000"), Check: atLeast(1000), Alternates: synonym("group.share.record.lock.duration.ms"), Support: needsShare,
 		Doc: "How long a record delivered to a member of a share group stays locked."},
 	{Name: "share.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.share.session.timeout.ms"), Support: needsShare,
-		Doc: "Silence after which a member of a share group is removed."},
+		Doc: "Time without a heartbeat after which a share group member is removed."},
 	{Name: "streams.heartbeat.interval.ms", Type: Int, Default: new("5000"), Check: atLeast(1), Alternates: synonym("group.streams.heartbeat.interval.ms"), Support: needsStreams,
-		Doc: "Time between two heartbeats of a member of a streams group."},
+		Doc: "Heartbeat interval of streams group members."},
 	{Name: "streams.num.standby.replicas", Type: Int, Default: new("0"), Check: atLeast(0), Alternates: synonym("group.streams.num.standby.replicas"), Support: needsStreams,
-		Doc: "Standby copies of each stateful task of a streams group."},
+		Doc: "Standby replicas per stateful task of a streams group."},
 	{Name: "streams.session.timeout.ms", Type: Int, Default: new("45000"), Check: atLeast(1), Alternates: synonym("group.streams.session.timeout.ms"), Support: needsStreams,
-		Doc: "Silence after which a member of a streams group is removed."},
-	{Name: "consumer.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.consumer.assignment.interval.ms"), Doc: "Shortest time between two assignments of a consumer group."},
-	{Name: "errors.deadletterqueue.copy.record.enable", Type: Boolean, Default: new("false"), Support: needsShare, Doc: "Whether a record that a share group gave up is copied whole to the dead letter topic."},
-	{Name: "errors.deadletterqueue.topic.name", Type: String, Default: new(""), Support: needsShare, Doc: "Topic for records that a share group gave up; empty for none."},
-	{Name: "share.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.share.assignment.interval.ms"), Support: needsShare, Doc: "Shortest time between two assignments of a share group."},
-	{Name: "share.delivery.count.limit", Type: Int, Default: new("5"), Check: atLeast(2), Alternates: synonym("group.share.delivery.count.limit"), Support: needsShare, Doc: "Deliveries of one record before a share group gives it up."},
-	{Name: "share.partition.max.record.locks", Type: Int, Default: new("2000"), Check: atLeast(100), Alternates: synonym("group.share.partition.max.record.locks"), Support: needsShare, Doc: "Records of a partition locked at once."},
+		Doc: "Time without a heartbeat after which a streams group member is removed."},
+	{Name: "consumer.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.consumer.assignment.interval.ms"), Doc: "Minimum interval between assignments of a consumer group."},
+	{Name: "errors.deadletterqueue.copy.record.enable", Type: Boolean, Default: new("false"), Support: needsShare, Doc: "Whether an undeliverable record's content is copied to the dead letter topic."},
+	{Name: "errors.deadletterqueue.topic.name", Type: String, Default: new(""), Support: needsShare, Doc: "Dead letter topic of a share group; empty for none."},
+	{Name: "share.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.share.assignment.interval.ms"), Support: needsShare, Doc: "Minimum interval between assignments of a share group."},
+	{Name: "share.delivery.count.limit", Type: Int, Default: new("5"), Check: atLeast(2), Alternates: synonym("group.share.delivery.count.limit"), Support: needsShare, Doc: "Maximum delivery attempts per record in a share group."},
+	{Name: "share.partition.max.record.locks", Type: Int, Default: new("2000"), Check: atLeast(100), Alternates: synonym("group.share.partition.max.record.locks"), Support: needsShare, Doc: "Maximum locked records per share partition."},
 	{Name: "share.renew.acknowledge.enable", Type: Boolean, Default: new("true"), Support: needsShare, Doc: "Whether members of a share group may renew their locks."},
-	{Name: "streams.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.streams.assignment.interval.ms"), Support: needsStreams, Doc: "Shortest time between two assignments of a streams group."},
+	{Name: "streams.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.streams.assignment.interval.ms"), Support: needsStreams, Doc: "Minimum interval between assignments of a streams group."},
 	{Name: "streams.assignor.name", Type: String, Default: new("sticky"), Alternates: synonym("group.streams.assignors"), Support: needsStreams, Doc: "Assignor of a streams group."},
 	{Name: "streams.initial.rebalance.delay.ms", Type: Int, Default: new("3000"), Check: atLeast(0), Alternates: synonym("group.streams.initial.rebalance.delay.ms"), Support: needsStreams, Doc: "Time a new streams group waits for more members."},
-	{Name: "streams.rack.aware.assignment.tags", Type: List, Default: new(""), Alternates: synonym("group.streams.rack.aware.assignment.tags"), Support: needsStreams, Doc: "Client tags by which standby copies are spread."},
+	{Name: "streams.rack.aware.assignment.tags", Type: List, Default: new(""), Alternates: synonym("group.streams.rack.aware.assignment.tags"), Support: needsStreams, Doc: "Client tags used to spread standby replicas."},
 }
 
 // resetStrategy permits latest, earliest, and by_duration:PnDTnHnMn.nS.
@@ -50,7 +50,7 @@ var resetStrategy = Check{"latest, earliest or by_duration:<PnDTnHnMn.nS>", func
 
 var durationReset = regexp.MustCompile(`(?i)^by_duration:P(\+?\d+D)?(T(\+?\d+H)?(\+?\d+M)?(\+?\d+(\.\d{0,9})?S)?)?$`)
 
-// groupBounds are the broker settings that bound a group's own.
+// groupBounds maps group settings to the broker settings that limit them.
 var groupBounds = []struct{ setting, min, max string }{
 	{"consumer.assignment.interval.ms", "group.consumer.min.assignment.interval.ms", "group.consumer.max.assignment.interval.ms"},
 	{"consumer.heartbeat.interval.ms", "group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"},
@@ -67,7 +67,7 @@ var groupBounds = []struct{ setting, min, max string }{
 	{"streams.session.timeout.ms", "group.streams.min.session.timeout.ms", "group.streams.max.session.timeout.ms"},
 }
 
-// BoundError says that a value lies outside of what the broker's own settings permit. Min is -1 for no lower bound.
+// BoundError reports a group setting outside the broker's limits. Min is -1 if there is no lower limit.
 type BoundError struct {
 	Name     string
 	Min, Max int
@@ -80,8 +80,7 @@ func (e *BoundError) Error() string {
 	return fmt.Sprintf("%s must be in the range %d to %d inclusive.", e.Name, e.Min, e.Max)
 }
 
-// ValidateGroup checks the overrides of one group: names, types, ranges, the bounds that the broker's settings
-// give, and the rules between values.
+// ValidateGroup checks a group's overrides: names, types, ranges, broker limits and cross-setting rules.
 func (l Layers) ValidateGroup(overrides map[string]string) error {
 	if err := groupTable.validate(overrides); err != nil {
 		return err
@@ -103,7 +102,7 @@ func (l Layers) ValidateGroup(overrides map[string]string) error {
 		return &CrossError{"errors.deadletterqueue.topic.name", topic, "DLQ topic name must not start with '__'"}
 	}
 	if assignor, set := overrides["streams.assignor.name"]; set && !slices.Contains(broker.List("group.streams.assignors"), assignor) {
-		return &CrossError{"streams.assignor.name", assignor, "it is none of group.streams.assignors"}
+		return &CrossError{"streams.assignor.name", assignor, "must be one of group.streams.assignors"}
 	}
 	for _, kind := range []string{"consumer", "share", "streams"} {
 		session, interval := kind+".session.timeout.ms", kind+".heartbeat.interval.ms"

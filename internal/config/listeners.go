@@ -17,7 +17,7 @@ type Listener struct {
 	Port uint16
 }
 
-// Address is host:port, with IPv6 hosts in brackets.
+// Address returns host:port, with IPv6 hosts in brackets.
 func (l Listener) Address() string {
 	host := l.Host
 	if strings.Contains(host, ":") {
@@ -26,7 +26,7 @@ func (l Listener) Address() string {
 	return host + ":" + strconv.Itoa(int(l.Port))
 }
 
-// Wildcard reports whether the listener binds every address of the machine, and so names none that others could use.
+// Wildcard reports whether the listener binds all interfaces, so that its host cannot be advertised.
 func (l Listener) Wildcard() bool {
 	addr, err := netip.ParseAddr(l.Host)
 	return l.Host == "" || err == nil && addr.IsUnspecified()
@@ -57,11 +57,11 @@ func ParseListeners(text string) ([]Listener, error) {
 		if h, ok := strings.CutPrefix(l.Host, "["); ok {
 			h, closed := strings.CutSuffix(h, "]")
 			if _, err := netip.ParseAddr(h); err != nil || !closed {
-				return nil, fmt.Errorf("%q: not an address in brackets", part)
+				return nil, fmt.Errorf("%q: invalid IP address in brackets", part)
 			}
 			l.Host = h
 		} else if strings.ContainsAny(l.Host, ":/") {
-			return nil, fmt.Errorf("%q: a host with colons must stand in brackets", part)
+			return nil, fmt.Errorf("%q: an IPv6 address must be in brackets", part)
 		}
 		if slices.ContainsFunc(out, func(o Listener) bool { return o.Name == l.Name }) {
 			return nil, fmt.Errorf("listener name %s is given twice", l.Name)
@@ -71,7 +71,7 @@ func ParseListeners(text string) ([]Listener, error) {
 	return out, nil
 }
 
-// SecurityProtocol is how a listener's connections are protected, numbered as in registrations.
+// SecurityProtocol is a listener's security protocol, numbered as in broker registrations.
 type SecurityProtocol int16
 
 // Kafka's security protocols.
@@ -86,11 +86,11 @@ var securityProtocols = map[string]SecurityProtocol{
 	"PLAINTEXT": Plaintext, "SSL": SSL, "SASL_PLAINTEXT": SASLPlaintext, "SASL_SSL": SASLSSL,
 }
 
-// ErrNoSecurityProtocol says that listener.security.protocol.map lacks a listener, or names no protocol for it.
+// ErrNoSecurityProtocol means that listener.security.protocol.map has no valid entry for a listener.
 var ErrNoSecurityProtocol = errors.New("no security protocol is configured for this listener")
 
-// SecurityProtocol returns the protocol of a listener by listener.security.protocol.map. A controller
-// listener that the map's default does not name is PLAINTEXT.
+// SecurityProtocol looks up a listener in listener.security.protocol.map. If the map is not set, controller listeners
+// default to PLAINTEXT.
 func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 	for _, pair := range SplitList(b.String("listener.security.protocol.map")) {
 		name, protocol, _ := strings.Cut(pair, ":")
@@ -129,8 +129,8 @@ func (b *Broker) listeners(controller bool) []Listener {
 	return slices.DeleteFunc(all, func(l Listener) bool { return b.isControllerListener(l.Name) != controller })
 }
 
-// AdvertisedListeners returns what clients are told to connect to: advertised.listeners, or else the
-// client listeners. The caller replaces port 0 by the bound port, and a wildcard by the host name.
+// AdvertisedListeners returns the non-controller entries of advertised.listeners, or the client listeners if it is not
+// set. The caller replaces port 0 by the bound port, and a wildcard by the host name.
 func (b *Broker) AdvertisedListeners() []Listener {
 	text, ok := b.values().Text("advertised.listeners")
 	if !ok {
@@ -167,8 +167,8 @@ func hasListener(listeners []Listener, name string) bool {
 	return slices.ContainsFunc(listeners, func(l Listener) bool { return l.Name == name })
 }
 
-// InterBrokerListener is the name of the listener over which brokers talk to each other: inter.broker.listener.name,
-// else the listener named like security.inter.broker.protocol, else the first advertised one with that protocol.
+// InterBrokerListener returns inter.broker.listener.name. If that is not set, it returns the advertised listener named
+// after security.inter.broker.protocol, or else the first with that protocol.
 func (b *Broker) InterBrokerListener() string {
 	if name := b.String("inter.broker.listener.name"); name != "" {
 		return trimmedUpper(name)
@@ -197,7 +197,8 @@ type QuorumVoter struct {
 	Port uint16
 }
 
-// QuorumVoters reads controller.quorum.voters (id@host:port); none when it is not given.
+// QuorumVoters parses controller.quorum.voters (id@host:port). It returns *ValueError for a malformed or duplicate
+// entry.
 func (b *Broker) QuorumVoters() ([]QuorumVoter, error) {
 	var out []QuorumVoter
 	for _, part := range b.List("controller.quorum.voters") {
@@ -233,5 +234,5 @@ func (b *Broker) QuorumBootstrapServers() ([]string, error) {
 	return out, nil
 }
 
-// Duration reads a setting in the unit its name ends in.
+// Duration returns a time setting; see Values.Duration.
 func (b *Broker) Duration(name string) time.Duration { return b.values().Duration(name) }

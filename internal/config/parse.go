@@ -7,16 +7,15 @@ import (
 	"unicode/utf16"
 )
 
-// Property is one assignment of a properties text, with the line it began on.
+// Property is an entry of a properties file. Line is its 1-based first line.
 type Property struct {
 	Key   string
 	Value string
 	Line  int
 }
 
-// ParseProperties reads Java's .properties text (UTF-8): comments by # or !, keys ended by =, : or space,
-// lines continued by an odd number of backslashes at their end, and the escapes \t \n \r \f \uXXXX;
-// a backslash before any other character is dropped. It never fails: every text is a set of properties.
+// ParseProperties parses UTF-8 text in Java's .properties format: # and ! comments, separators =, : or space, backslash
+// continuations, and the escapes \t \n \r \f \uXXXX. Other backslashes are dropped. Any input is valid.
 func ParseProperties(text string) []Property {
 	var out []Property
 	lines := strings.Split(strings.ReplaceAll(strings.ReplaceAll(text, "\r\n", "\n"), "\r", "\n"), "\n")
@@ -48,7 +47,7 @@ func continued(line string) bool {
 	return n%2 == 1
 }
 
-// splitProperty cuts a logical line at the first separator that is not escaped.
+// splitProperty splits a logical line at its first unescaped separator.
 func splitProperty(line string) (key, value string) {
 	end := 0
 	for end < len(line) && !strings.ContainsRune("=: \t\f", rune(line[end])) {
@@ -126,7 +125,7 @@ func unicodeEscape(s string) (r rune, used int) {
 	return hi, 6
 }
 
-// FormatProperties writes properties so that ParseProperties and Java read them back, one per line, in order.
+// FormatProperties encodes props in Java's .properties format, one per line.
 func FormatProperties(props []Property) string {
 	var b strings.Builder
 	for _, p := range props {
@@ -160,12 +159,11 @@ func escapeProperty(s string, key bool) string {
 	return b.String()
 }
 
-// Sources are the places a broker's settings come from. A later field yields to an earlier one.
+// Sources holds the inputs of the static configuration, in decreasing precedence.
 type Sources struct {
-	// Set holds name=value arguments; of two with the same name the last counts.
+	// Set holds name=value arguments. The last duplicate wins.
 	Set []string
-	// Env holds NAME=value pairs as os.Environ gives them; only STELE_ names are looked at, with _ for the
-	// dots of a setting's name, in upper case.
+	// Env is the environment, as from os.Environ. For example, STELE_LOG_DIRS sets log.dirs.
 	Env []string
 	// File is the text of a properties file, FileName its name for messages.
 	File     string
@@ -176,7 +174,7 @@ type Sources struct {
 	ReadFile func(name string) ([]byte, error)
 }
 
-// Warning is something in the sources that has no effect, or not the effect one may expect.
+// Warning reports a setting that is ignored or overridden.
 type Warning struct {
 	Source  string // "--set", "environment", or the file's name
 	Name    string
@@ -185,7 +183,7 @@ type Warning struct {
 
 func (w Warning) String() string { return fmt.Sprintf("%s: %s: %s", w.Source, w.Name, w.Message) }
 
-// SourceError says in which source a faulty value stands. It unwraps to the fault itself.
+// SourceError wraps a configuration error with the source of the value.
 type SourceError struct {
 	Source string
 	Err    error
@@ -194,7 +192,7 @@ type SourceError struct {
 func (e *SourceError) Error() string { return e.Source + ": " + e.Err.Error() }
 func (e *SourceError) Unwrap() error { return e.Err }
 
-// SyntaxError is an argument that is not of the form name=value.
+// SyntaxError reports an argument that is not of the form name=value.
 type SyntaxError struct{ Argument string }
 
 func (e *SyntaxError) Error() string {
@@ -203,9 +201,8 @@ func (e *SyntaxError) Error() string {
 
 type given struct{ value, source string }
 
-// Parse reads all sources, keeps the first value of each name in their order of precedence, and validates
-// every known one. Unknown names are kept (plug-ins and newer configurations have some) and warned about.
-// The error names the source, the setting, the value and the permitted range.
+// Parse merges and validates the static configuration. Unknown names, which may belong to plug-ins or newer releases,
+// are kept with a warning. An error is a *SourceError that names the setting and its valid range.
 func Parse(src Sources) (*Broker, []Warning, error) {
 	b := &Broker{given: map[string]given{}}
 	var warnings []Warning
@@ -252,8 +249,8 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	return b, warnings, nil
 }
 
-// envName finds the setting that an environment variable names. Names that hold an underscore or capitals
-// themselves are found through the table; others follow from the letters alone.
+// envName converts a STELE_ variable to a setting name. It consults the table for names that contain underscores or
+// capitals.
 func envName(env string) string {
 	plain := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(env, "STELE_"), "_", "."))
 	if _, ok := brokerTable.byName[plain]; ok {

@@ -7,13 +7,12 @@ import (
 	"strings"
 )
 
-// Broker is a node's own configuration, as given at start. It never changes.
+// Broker is a node's immutable static configuration.
 type Broker struct {
 	given map[string]given
 }
 
-// Given returns what was given for exactly this name, not looking at alternates or defaults. It may be
-// called on a nil Broker, which was given nothing.
+// Given returns the explicit value of name, ignoring alternates and defaults. A nil Broker has no values.
 func (b *Broker) Given(name string) (string, bool) {
 	if b == nil {
 		return "", false
@@ -22,13 +21,12 @@ func (b *Broker) Given(name string) (string, bool) {
 	return g.value, ok
 }
 
-// values resolves settings without dynamic ones.
 func (b *Broker) values() Values { return Layers{Static: b}.EffectiveBroker() }
 
 // Values returns the typed getters of this configuration.
 func (b *Broker) Values() Values { return b.values() }
 
-// validate checks every given value and collects warnings on names that are not known.
+// validate checks all explicit values and returns warnings for unknown or ignored settings.
 func (b *Broker) validate() ([]Warning, error) {
 	var warnings []Warning
 	names := make([]string, 0, len(b.given))
@@ -43,7 +41,7 @@ func (b *Broker) validate() ([]Warning, error) {
 		}
 		d, known := LookupBroker(name)
 		if !known {
-			warnings = append(warnings, Warning{g.source, name, "not a known setting; kept, without effect"})
+			warnings = append(warnings, Warning{g.source, name, "not a known setting; ignored"})
 			continue
 		}
 		if err := d.Validate(g.value); err != nil {
@@ -72,7 +70,7 @@ func (b *Broker) validate() ([]Warning, error) {
 	return warnings, b.crossCheck()
 }
 
-// crossCheck looks at the settings that must agree with each other.
+// crossCheck validates the rules that involve several settings.
 func (b *Broker) crossCheck() error {
 	fault := func(name, reason string) error {
 		text, _ := b.values().Text(name)
@@ -163,32 +161,31 @@ func (b *Broker) crossCheck() error {
 	return nil
 }
 
-// Int, Long, Double, Bool, String, List and Duration read one setting; see Values for what they do on
-// null and on mistakes.
+// Int returns an int setting. See Values for how the getters treat null values and unknown names.
 func (b *Broker) Int(name string) int { return b.values().Int(name) }
 
-// Long reads a whole number.
+// Long returns a long setting.
 func (b *Broker) Long(name string) int64 { return b.values().Long(name) }
 
-// Double reads a number.
+// Double returns a double setting.
 func (b *Broker) Double(name string) float64 { return b.values().Double(name) }
 
-// Bool reads a boolean.
+// Bool returns a boolean setting.
 func (b *Broker) Bool(name string) bool { return b.values().Bool(name) }
 
-// String reads a text.
+// String returns a string setting.
 func (b *Broker) String(name string) string { return b.values().String(name) }
 
-// List reads a list.
+// List returns a list setting.
 func (b *Broker) List(name string) []string { return b.values().List(name) }
 
-// IsSet says whether the setting, or an alternate of it, was given.
+// IsSet reports whether the setting or one of its alternates is set explicitly.
 func (b *Broker) IsSet(name string) bool { return b.values().IsSet(name) }
 
-// LogDirs returns the data directories, and MetadataDir the one that holds the metadata log.
+// LogDirs returns log.dirs.
 func (b *Broker) LogDirs() []string { return b.List("log.dirs") }
 
-// MetadataDir is metadata.log.dir, or else the first data directory.
+// MetadataDir returns metadata.log.dir, or the first log directory if it is not set.
 func (b *Broker) MetadataDir() string {
 	if dir := b.String("metadata.log.dir"); dir != "" {
 		return dir
@@ -196,11 +193,11 @@ func (b *Broker) MetadataDir() string {
 	return b.LogDirs()[0]
 }
 
-// HasRole says whether process.roles names this role: broker or controller.
+// HasRole reports whether process.roles contains role ("broker" or "controller").
 func (b *Broker) HasRole(role string) bool { return slices.Contains(b.List("process.roles"), role) }
 
-// trimmedUpper is how listener names are compared.
+// trimmedUpper normalizes a listener name.
 func trimmedUpper(s string) string { return strings.ToUpper(strings.TrimSpace(s)) }
 
-// Defaults is the configuration of a node that was given nothing.
+// Defaults returns a configuration with no explicit settings.
 func Defaults() *Broker { return &Broker{given: map[string]given{}} }

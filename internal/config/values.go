@@ -9,13 +9,12 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Values reads one set of settings by name with their types: explicit values first, alternates next, then
-// defaults. Asking for a name that is not defined, or with a getter of another type, is a mistake in the
-// program and panics. The texts behind a Values have been validated before, or are left out where they are not valid.
+// Values provides typed access to effective settings: explicit values first, then alternates, then defaults. Invalid
+// stored values count as unset. The getters panic on an undefined name or the wrong type.
 type Values struct {
 	table  *table
 	lookup func(name string) (string, bool)
-	// fallback answers for an alternate's default; nil means there is none.
+	// fallback returns an alternate's default. It may be nil.
 	fallback func(name string) (string, bool)
 }
 
@@ -27,7 +26,7 @@ func (v Values) def(name string) *Def {
 	return d
 }
 
-// scaled converts the text of an alternate to the unit of the setting it stands for.
+// scaled converts an alternate's value to the primary setting's unit.
 func scaled(text string, factor int64) string {
 	if factor == 0 {
 		return text
@@ -66,7 +65,7 @@ func (v Values) Text(name string) (string, bool) {
 	return "", false
 }
 
-// IsSet says whether the setting, or an alternate of it, was given explicitly.
+// IsSet reports whether the setting or one of its alternates is set explicitly.
 func (v Values) IsSet(name string) bool {
 	d := v.def(name)
 	if _, ok := v.lookup(name); ok {
@@ -90,7 +89,7 @@ func (v Values) value(name string) any {
 	if err == nil {
 		return parsed
 	}
-	// A value that another setting stands in with may be permitted there and not here; see usable for the rest.
+	// An alternate's value may be outside this setting's range. Fall back to the default.
 	if d.Default == nil {
 		return nil
 	}
@@ -156,9 +155,8 @@ func (v Values) List(name string) []string {
 	panic("config: " + name + " is not a list")
 }
 
-// Duration returns the value of a setting whose name ends in its unit (.ms, .seconds, .minutes, .hours, .days).
-// Negative values, which stand for "no limit" and the like, come back as a negative Duration; values
-// beyond saturate.MaxDuration are clamped.
+// Duration returns a setting in the unit of its suffix (.ms, .seconds, .minutes, .hours, .days). Negative values, which
+// usually mean no limit, stay negative. Values beyond saturate.MaxDuration are clamped.
 func (v Values) Duration(name string) time.Duration {
 	unit := time.Millisecond
 	for suffix, u := range map[string]time.Duration{".seconds": time.Second, ".minutes": time.Minute, ".hours": time.Hour, ".days": 24 * time.Hour} {

@@ -1,5 +1,8 @@
-// Package epoch holds the leader epoch cache of one replica: which leader epoch began at which offset. It is what
-// makes an offset checkable: a fetcher compares histories with it and truncates where they part.
+// Package epoch implements a replica's leader epoch cache (KIP-101, KIP-279) and its checkpoint file. Followers and
+// consumers use the cache to find where their log diverges from the leader's.
+//
+// Start with [Cache.Assign] and [Cache.EndOffsetFor]. Entries strictly increase in both epoch and offset. A Cache is
+// immutable, so the package has no locks.
 package epoch
 
 import (
@@ -8,40 +11,39 @@ import (
 	"strings"
 )
 
-// Entry says that the leader epoch Epoch begins at StartOffset.
+// Entry is a leader epoch and its first offset.
 type Entry struct {
 	Epoch       int32
 	StartOffset int64
 }
 
-// Cache maps leader epochs to their start offsets. It is an immutable value: the methods that change it return
-// another one, and any number of goroutines may use the same Cache. Entries strictly rise in epoch and in start
-// offset. The zero Cache is empty.
+// Cache maps leader epochs to their start offsets. It is immutable: updates return a new Cache. The zero value is
+// empty.
 type Cache struct {
 	entries []Entry // never written once shared
 }
 
-// New makes a cache of entries, which must strictly rise in both fields and hold nothing negative.
+// New returns a cache of entries. It returns an error unless both fields are non-negative and strictly increasing.
 func New(entries ...Entry) (Cache, error) {
 	for i, e := range entries {
 		if e.Epoch < 0 || e.StartOffset < 0 {
 			return Cache{}, fmt.Errorf("negative leader epoch entry %d:%d", e.Epoch, e.StartOffset)
 		}
 		if i > 0 && (e.Epoch <= entries[i-1].Epoch || e.StartOffset <= entries[i-1].StartOffset) {
-			return Cache{}, fmt.Errorf("leader epoch entry %d:%d does not rise above %d:%d", e.Epoch, e.StartOffset,
+			return Cache{}, fmt.Errorf("leader epoch entry %d:%d must be greater than the previous entry %d:%d", e.Epoch, e.StartOffset,
 				entries[i-1].Epoch, entries[i-1].StartOffset)
 		}
 	}
 	return Cache{append([]Entry(nil), entries...)}, nil
 }
 
-// Len is the number of entries.
+// Len returns the number of entries.
 func (c Cache) Len() int { return len(c.entries) }
 
 // Entries returns a copy of the entries, oldest first.
 func (c Cache) Entries() []Entry { return append([]Entry(nil), c.entries...) }
 
-// Latest is the newest entry; none when the cache is empty.
+// Latest returns the newest entry, or false if the cache is empty.
 func (c Cache) Latest() (Entry, bool) {
 	if len(c.entries) == 0 {
 		return Entry{}, false
@@ -49,7 +51,7 @@ func (c Cache) Latest() (Entry, bool) {
 	return c.entries[len(c.entries)-1], true
 }
 
-// Earliest is the oldest entry; none when the cache is empty.
+// Earliest returns the oldest entry, or false if the cache is empty.
 func (c Cache) Earliest() (Entry, bool) {
 	if len(c.entries) == 0 {
 		return Entry{}, false
@@ -57,9 +59,9 @@ func (c Cache) Earliest() (Entry, bool) {
 	return c.entries[0], true
 }
 
-// Assign notes that leader epoch e begins at offset start. Entries that contradict it, by epoch or by offset, are
-// dropped from the tail. The same epoch again at the same or a higher offset changes nothing. A negative epoch or
-// offset is an error of the caller.
+// Assign returns a cache in which epoch e starts at offset start, and whether it differs from c. Conflicting entries
+// are dropped from the tail. Repeating the latest epoch at the same or a higher offset has no effect. A negative
+// argument is an error.
 func (c Cache) Assign(e int32, start int64) (Cache, bool, error) {
 	if e < 0 || start < 0 {
 		return c, false, fmt.Errorf("cannot assign leader epoch %d at offset %d", e, start)
@@ -76,8 +78,7 @@ func (c Cache) Assign(e int32, start int64) (Cache, bool, error) {
 	return Cache{append(out, Entry{e, start})}, true, nil
 }
 
-// TruncateFromEnd drops the epochs that begin at or above offset: the log was cut to it. A negative offset
-// changes nothing.
+// TruncateFromEnd drops the epochs that start at or above offset. A negative offset has no effect.
 func (c Cache) TruncateFromEnd(offset int64) Cache {
 	if offset < 0 {
 		return c
@@ -89,8 +90,8 @@ func (c Cache) TruncateFromEnd(offset int64) Cache {
 	return Cache{c.entries[:n:n]}
 }
 
-// TruncateFromStart drops the epochs that end at or below offset: the log start moved to it. The epoch that
-// offset lies in then begins at offset.
+// TruncateFromStart drops the epochs that end at or below the new log start offset. The epoch containing offset then
+// starts there.
 func (c Cache) TruncateFromStart(offset int64) Cache {
 	n := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > offset })
 	if n == 0 {
@@ -104,7 +105,7 @@ func (c Cache) TruncateFromStart(offset int64) Cache {
 	return Cache{out}
 }
 
-// Range is the part of the cache that covers the offsets [from, to); a negative from means from the first.
+// Range returns the entries that cover the offsets [from, to). A negative from means no lower bound.
 func (c Cache) Range(from, to int64) Cache {
 	if from >= 0 {
 		c = c.TruncateFromStart(from)
@@ -112,9 +113,9 @@ func (c Cache) Range(from, to int64) Cache {
 	return c.TruncateFromEnd(to)
 }
 
-// EndOffsetFor answers where leader epoch asked ends, for a replica whose log ends at leo: the greatest epoch not
-// above asked, and the start of the one after it. Both are -1 when that is unknown. An epoch older than the first
-// entry is echoed together with the first start, as Kafka does.
+// EndOffsetFor implements OffsetForLeaderEpoch for a log with end offset leo. It returns the greatest epoch not above
+// requested and that epoch's end offset, or -1, -1 if unknown. As in Kafka, an epoch older than the first entry is
+// returned with that entry's start offset.
 func (c Cache) EndOffsetFor(asked int32, leo int64) (epoch int32, end int64) {
 	last, ok := c.Latest()
 	switch {
@@ -130,8 +131,7 @@ func (c Cache) EndOffsetFor(asked int32, leo int64) (epoch int32, end int64) {
 	return c.entries[next-1].Epoch, c.entries[next].StartOffset
 }
 
-// ForOffset is the epoch that offset belongs to, or would belong to if it lies beyond the log's end; none below
-// the first entry.
+// ForOffset returns the epoch of offset, which may be beyond the log end. It returns false below the first entry.
 func (c Cache) ForOffset(offset int64) (int32, bool) {
 	n := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > offset })
 	if n == 0 {
@@ -154,7 +154,7 @@ func (c Cache) String() string {
 	return b.String()
 }
 
-// Equal says whether both hold the same entries.
+// Equal reports whether both caches have the same entries.
 func (c Cache) Equal(o Cache) bool {
 	if len(c.entries) != len(o.entries) {
 		return false

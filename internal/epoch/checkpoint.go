@@ -11,9 +11,9 @@ import (
 // CheckpointName is the name of the cache's file in a partition's directory.
 const CheckpointName = "leader-epoch-checkpoint"
 
-// CorruptError says why a checkpoint's content was refused.
+// CorruptError reports a malformed checkpoint file.
 type CorruptError struct {
-	Line   int // 1 based
+	Line   int // 1-based
 	Reason string
 }
 
@@ -21,7 +21,7 @@ func (e *CorruptError) Error() string {
 	return fmt.Sprintf("%s: line %d: %s", CheckpointName, e.Line, e.Reason)
 }
 
-// Format is the content of the checkpoint: version 0, the number of entries, one "epoch startOffset" per line.
+// Format encodes a checkpoint: version 0, the entry count, then one "epoch startOffset" per line.
 func Format(c Cache) []byte {
 	b := make([]byte, 0, 8+16*len(c.entries))
 	b = append(b, "0\n"...)
@@ -36,9 +36,8 @@ func Format(c Cache) []byte {
 	return b
 }
 
-// Parse reads the content of a checkpoint. Nothing at all, or the version line alone, is an empty cache; whether
-// that can be true is for the caller to know. Everything else that is not well formed and ascending is a
-// *CorruptError.
+// Parse decodes a checkpoint. An empty or version-only file yields an empty cache. Malformed or unordered content
+// returns *CorruptError.
 func Parse(data []byte) (Cache, error) {
 	lines := bytes.Split(bytes.TrimSuffix(data, []byte("\n")), []byte("\n"))
 	if len(data) == 0 {
@@ -55,21 +54,21 @@ func Parse(data []byte) (Cache, error) {
 		return Cache{}, &CorruptError{2, fmt.Sprintf("entry count %.20q", lines[1])}
 	}
 	if count != len(lines)-2 {
-		return Cache{}, &CorruptError{2, fmt.Sprintf("%d entries announced, %d lines follow", count, len(lines)-2)}
+		return Cache{}, &CorruptError{2, fmt.Sprintf("entry count is %d, but %d lines follow", count, len(lines)-2)}
 	}
 	entries := make([]Entry, 0, count)
 	for i, line := range lines[2:] {
 		f := bytes.Fields(line)
 		if len(f) != 2 {
-			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("%d words instead of 2", len(f))}
+			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("%d fields, want 2", len(f))}
 		}
 		e, err1 := strconv.ParseInt(string(f[0]), 10, 32)
 		o, err2 := strconv.ParseInt(string(f[1]), 10, 64)
 		if err1 != nil || err2 != nil || e < 0 || o < 0 {
-			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("%.40q is no epoch and offset", line)}
+			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("invalid epoch or offset in %.40q", line)}
 		}
 		if n := len(entries); n > 0 && (int32(e) <= entries[n-1].Epoch || o <= entries[n-1].StartOffset) {
-			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("%d:%d does not rise above %d:%d", e, o,
+			return Cache{}, &CorruptError{i + 3, fmt.Sprintf("entry %d:%d must be greater than the previous entry %d:%d", e, o,
 				entries[n-1].Epoch, entries[n-1].StartOffset)}
 		}
 		entries = append(entries, Entry{int32(e), o})
@@ -77,8 +76,8 @@ func Parse(data []byte) (Cache, error) {
 	return Cache{entries}, nil
 }
 
-// Read loads the checkpoint at path. A file that does not exist is an error that satisfies fs.ErrNotExist; one
-// that cannot be understood is a *CorruptError.
+// Read loads the checkpoint at path. It returns an error matching fs.ErrNotExist for a missing file, and *CorruptError
+// for a malformed one.
 func Read(fsys vfs.FS, path string) (Cache, error) {
 	data, err := vfs.ReadFile(fsys, path)
 	if err != nil {
@@ -87,7 +86,7 @@ func Read(fsys vfs.FS, path string) (Cache, error) {
 	return Parse(data)
 }
 
-// Write replaces the checkpoint at path, durably: after nil the content survives a crash.
+// Write atomically and durably replaces the checkpoint at path.
 func Write(fsys vfs.FS, path string, c Cache) error {
 	if err := vfs.WriteFileAtomic(fsys, path, Format(c)); err != nil {
 		return err

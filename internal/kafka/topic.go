@@ -35,7 +35,7 @@ type TopicIDPartition struct {
 	Partition int32
 }
 
-// ValidTopicName says what is wrong with a topic's name, "" for nothing.
+// ValidTopicName returns the reason why name is invalid, or "" if it is valid.
 func ValidTopicName(name string) string {
 	switch {
 	case name == "":

@@ -8,34 +8,35 @@ import (
 	"strings"
 )
 
-// UUID is an id of a topic, directory, incarnation or access rule.
+// UUID identifies a topic, log directory, process incarnation or ACL.
 type UUID [16]byte
 
-// Reserved ids. Those of directories say that a replica's place is not a directory's id.
+// Reserved UUIDs. The Dir values are placeholders in directory assignments (KIP-858).
 var (
-	// ZeroUUID is "none"; as a directory it is Migrating.
+	// ZeroUUID means no ID.
 	ZeroUUID = UUID{}
-	// DirMigrating: the replica is somewhere on that broker, the place is not known.
+	// DirMigrating means that the replica is in an unknown directory of its broker.
 	DirMigrating = UUID{}
-	// DirUnassigned: the replica has not been placed yet.
+	// DirUnassigned means that no directory has been assigned yet.
 	DirUnassigned = UUID{15: 1}
-	// DirLost: the replica is in some directory that is offline.
+	// DirLost means that the replica is in an unidentified offline directory.
 	DirLost = UUID{15: 2}
 )
 
-// String is the URL-safe base64 text without padding, 22 characters.
+// String returns the 22-character URL-safe base64 encoding.
 func (u UUID) String() string { return base64.RawURLEncoding.EncodeToString(u[:]) }
 
-// MarshalText writes the text form.
+// MarshalText implements encoding.TextMarshaler.
 func (u UUID) MarshalText() ([]byte, error) { return []byte(u.String()), nil }
 
-// UnmarshalText reads the text form.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (u *UUID) UnmarshalText(text []byte) (err error) {
 	*u, err = ParseUUID(string(text))
 	return err
 }
 
-// Reserved says that the id has a meaning of its own: upper half 0, lower half below 100 as a signed number.
+// Reserved reports whether u is in Kafka's reserved range: the high 64 bits are 0 and the low 64 bits, signed, are
+// below 100.
 func (u UUID) Reserved() bool {
 	return bytes.Equal(u[:8], make([]byte, 8)) && (u[8] >= 0x80 || bytes.Equal(u[8:15], make([]byte, 7)) && u[15] < 100)
 }
@@ -43,14 +44,14 @@ func (u UUID) Reserved() bool {
 // Compare orders ids by their bytes.
 func (u UUID) Compare(o UUID) int { return bytes.Compare(u[:], o[:]) }
 
-// UUIDError is a text that is not an id.
+// UUIDError reports a string that is not a valid UUID.
 type UUIDError struct{ Text string }
 
 func (e *UUIDError) Error() string {
-	return fmt.Sprintf("%q is not an id: 22 characters of URL-safe base64 are wanted", e.Text)
+	return fmt.Sprintf("%q is not an id: expected 22 characters of URL-safe base64", e.Text)
 }
 
-// ParseUUID reads the text form.
+// ParseUUID parses the base64 form. It returns *UUIDError for invalid text.
 func ParseUUID(text string) (UUID, error) {
 	var u UUID
 	raw, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
@@ -61,9 +62,8 @@ func ParseUUID(text string) (UUID, error) {
 	return u, nil
 }
 
-// NewUUID draws a random id (version 4) from random: never a reserved one, and its text never holds a dash,
-// so that it can be given to any command line and be told apart from a topic's name and partition.
-// It panics when random fails: a node without a random source cannot work.
+// NewUUID returns a random version 4 UUID. It is never reserved and its text has no dash, so it cannot be mistaken for
+// a flag or a topic-partition. It panics if random fails.
 func NewUUID(random io.Reader) UUID {
 	for {
 		var u UUID

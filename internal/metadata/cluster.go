@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// BrokerRegistration is a registered broker. It must not be changed.
+// BrokerRegistration is the immutable state of a registered broker.
 type BrokerRegistration struct {
 	ID            int32
 	Epoch         int64
@@ -18,11 +18,11 @@ type BrokerRegistration struct {
 	Rack                 *string
 	Fenced               bool
 	InControlledShutdown bool
-	// Directories are the online log directories; none means that all count as online.
+	// Directories lists the online log directories. If it is empty, all count as online.
 	Directories []kafka.UUID
-	// CordonedDirectories is nil when the broker never said.
+	// CordonedDirectories is nil if the broker has never reported them.
 	CordonedDirectories []kafka.UUID
-	// RegisteredAt is the offset of the latest RegisterBroker record: the broker must have seen it to be unfenced.
+	// RegisteredAt is the offset of the latest RegisterBrokerRecord. The broker must catch up to it to be unfenced.
 	RegisteredAt int64
 
 	isMigratingZkBroker bool
@@ -36,14 +36,14 @@ func newBrokerRegistration(r *RegisterBrokerRecord, offset int64) *BrokerRegistr
 	}
 }
 
-// byName sorts features, which Kafka writes in no order: equal registrations make equal images.
+// byName returns features sorted by name. Kafka writes them unordered, but equal registrations must yield equal images.
 func byName(features []FeatureRange) []FeatureRange {
 	out := slices.Clone(features)
 	slices.SortFunc(out, func(a, b FeatureRange) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 
-// Record is the registration as a record.
+// Record returns the record that recreates the registration.
 func (b *BrokerRegistration) Record() *RegisterBrokerRecord {
 	return &RegisterBrokerRecord{
 		BrokerID: b.ID, IsMigratingZkBroker: b.isMigratingZkBroker, IncarnationID: b.IncarnationID, BrokerEpoch: b.Epoch,
@@ -70,10 +70,10 @@ func (b *BrokerRegistration) change(r *BrokerRegistrationChangeRecord) {
 	}
 }
 
-// Active says that the broker may be in an ISR and lead: neither fenced nor shutting down.
+// Active reports whether the broker is neither fenced nor shutting down, and so may lead or join an ISR.
 func (b *BrokerRegistration) Active() bool { return !b.Fenced && !b.InControlledShutdown }
 
-// Endpoint is the broker's address for a listener.
+// Endpoint returns the broker's endpoint for a listener.
 func (b *BrokerRegistration) Endpoint(listener string) (Endpoint, bool) {
 	return endpointOf(b.Endpoints, listener)
 }
@@ -86,7 +86,7 @@ func endpointOf(endpoints []Endpoint, listener string) (Endpoint, bool) {
 	return endpoints[at], true
 }
 
-// DirectoryOnline says whether replicas in this directory can be read and written.
+// DirectoryOnline reports whether dir is online (KIP-858).
 func (b *BrokerRegistration) DirectoryOnline(dir kafka.UUID) bool {
 	switch dir {
 	case kafka.DirUnassigned, kafka.DirMigrating:
@@ -97,7 +97,7 @@ func (b *BrokerRegistration) DirectoryOnline(dir kafka.UUID) bool {
 	return len(b.Directories) == 0 || slices.Contains(b.Directories, dir)
 }
 
-// AllCordoned says that no directory of the broker takes new replicas.
+// AllCordoned reports whether all of the broker's online directories are cordoned.
 func (b *BrokerRegistration) AllCordoned() bool {
 	if len(b.Directories) == 0 {
 		return false
@@ -110,7 +110,7 @@ func (b *BrokerRegistration) AllCordoned() bool {
 	return true
 }
 
-// Supports says whether the broker works at this level of a feature; a feature it did not name is 0 only.
+// Supports reports whether the broker supports a feature level. Unregistered features support only level 0.
 func (b *BrokerRegistration) Supports(feature string, level int16) bool {
 	return rangeHolds(b.Features, feature, level)
 }
@@ -124,7 +124,7 @@ func rangeHolds(features []FeatureRange, name string, level int16) bool {
 	return level == 0
 }
 
-// ControllerRegistration is a registered controller. It must not be changed.
+// ControllerRegistration is the immutable state of a registered controller (KIP-919).
 type ControllerRegistration struct {
 	ID            int32
 	IncarnationID kafka.UUID
@@ -138,23 +138,23 @@ func newControllerRegistration(r *RegisterControllerRecord) *ControllerRegistrat
 	return &ControllerRegistration{ID: r.ControllerID, IncarnationID: r.IncarnationID, Endpoints: r.EndPoints, Features: byName(r.Features), zkMigrationReady: r.ZkMigrationReady}
 }
 
-// Endpoint is the controller's address for a listener.
+// Endpoint returns the controller's endpoint for a listener.
 func (c *ControllerRegistration) Endpoint(listener string) (Endpoint, bool) {
 	return endpointOf(c.Endpoints, listener)
 }
 
-// Supports says whether the controller works at this level of a feature.
+// Supports reports whether the controller supports a feature level.
 func (c *ControllerRegistration) Supports(feature string, level int16) bool {
 	return rangeHolds(c.Features, feature, level)
 }
 
-// Brokers are the registered brokers by id, fenced ones too.
+// Brokers returns the registered brokers by ID, including fenced ones.
 func (i *Image) Brokers() Map[int32, *BrokerRegistration] { return i.brokers }
 
 // Broker returns a registered broker.
 func (i *Image) Broker(id int32) (*BrokerRegistration, bool) { return i.brokers.Get(id) }
 
-// Controllers are the registered controllers by id.
+// Controllers returns the registered controllers by ID.
 func (i *Image) Controllers() Map[int32, *ControllerRegistration] { return i.controllers }
 
 // Controller returns a registered controller.

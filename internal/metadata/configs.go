@@ -16,7 +16,8 @@ const (
 	ResourceGroup         int8 = 32
 )
 
-// ConfigResource is something that has settings. A broker's name is its id as text, or "" for all brokers.
+// ConfigResource identifies a resource with dynamic configs. A broker's Name is its decimal ID, or "" for the cluster
+// default.
 type ConfigResource struct {
 	Type int8
 	Name string
@@ -26,7 +27,7 @@ func (r ConfigResource) compare(o ConfigResource) int {
 	return cmp.Or(cmp.Compare(r.Type, o.Type), strings.Compare(r.Name, o.Name))
 }
 
-// Config is the stored settings of a resource, a new map each time; empty when it has none.
+// Config returns a copy of a resource's dynamic configs. It is never nil.
 func (i *Image) Config(resource ConfigResource) map[string]string {
 	values, ok := i.configs.Get(resource)
 	if !ok {
@@ -39,7 +40,7 @@ func (i *Image) Config(resource ConfigResource) map[string]string {
 	return out
 }
 
-// ConfigValue is one stored setting of a resource.
+// ConfigValue returns one dynamic config of a resource.
 func (i *Image) ConfigValue(resource ConfigResource, name string) (string, bool) {
 	values, ok := i.configs.Get(resource)
 	if !ok {
@@ -48,7 +49,7 @@ func (i *Image) ConfigValue(resource ConfigResource, name string) (string, bool)
 	return values.Get(name)
 }
 
-// ConfigResources are all resources with stored settings.
+// ConfigResources returns all resources that have dynamic configs.
 func (i *Image) ConfigResources() Map[ConfigResource, Map[string, string]] { return i.configs }
 
 func (d *Delta) replayConfig(r *ConfigRecord) {
@@ -61,8 +62,8 @@ func (d *Delta) replayConfig(r *ConfigRecord) {
 	if r.Value == nil {
 		values = values.Delete(r.Name)
 	} else {
-		// A topic setting of another release is dropped, so that it is gone with the next snapshot. Broker
-		// settings are kept whatever their name: listeners and plug-ins bring names of their own.
+		// Drop unknown topic configs, which come from other releases, so that the next snapshot omits them. Keep
+		// unknown broker configs: listener prefixes and plug-ins add names.
 		if _, known := config.TopicDef(r.Name); r.ResourceType == ResourceTopic && !known {
 			return
 		}

@@ -12,7 +12,7 @@ import (
 // ControlType is the type in the key of a control record.
 type ControlType int16
 
-// Control record types of the metadata log; 0 and 1 are those of transactions.
+// Control record types of the metadata log. Types 0 and 1 are transaction markers.
 const (
 	ControlLeaderChange   ControlType = 2
 	ControlSnapshotHeader ControlType = 3
@@ -21,8 +21,8 @@ const (
 	ControlVoters         ControlType = 6
 )
 
-// ControlRecord is the body of a control record of the metadata log, a pointer to one of the structs
-// below. Tagged fields that are not Kafka's ride in its Unknown field and survive decoding and encoding.
+// ControlRecord is a pointer to one of the control record structs below. Their Unknown field preserves tagged fields
+// that Kafka does not define.
 type ControlRecord interface {
 	ControlType() ControlType
 }
@@ -34,7 +34,7 @@ type Voter struct {
 	Unknown          codec.Tags
 }
 
-// LeaderChange opens a leader's epoch.
+// LeaderChange is the first record of a leader epoch.
 type LeaderChange struct {
 	Version        int16
 	LeaderID       int32
@@ -43,7 +43,7 @@ type LeaderChange struct {
 	Unknown        codec.Tags
 }
 
-// SnapshotHeader opens a snapshot.
+// SnapshotHeader is the first record of a snapshot (KIP-630).
 type SnapshotHeader struct {
 	Version int16
 	// LastContainedLogTimestamp is the append time of the last contained record, in ms.
@@ -51,7 +51,7 @@ type SnapshotHeader struct {
 	Unknown                   codec.Tags
 }
 
-// SnapshotFooter closes a snapshot; a file without it is not one.
+// SnapshotFooter is the last record of a snapshot. A file without it is incomplete.
 type SnapshotFooter struct {
 	Version int16
 	Unknown codec.Tags
@@ -79,7 +79,7 @@ type VersionRange struct {
 	Unknown codec.Tags
 }
 
-// VotersEntry is one voter with all that the others need to know of it.
+// VotersEntry holds a voter's identity, endpoints and supported kraft.version range.
 type VotersEntry struct {
 	VoterID             int32
 	VoterDirectoryID    kafka.UUID
@@ -88,7 +88,7 @@ type VotersEntry struct {
 	Unknown             codec.Tags
 }
 
-// Voters is the whole voter set.
+// Voters is the complete voter set (KIP-853).
 type Voters struct {
 	Version int16
 	Voters  []VotersEntry
@@ -114,14 +114,14 @@ var controlSchemas = func() map[ControlType]*schema {
 	return out
 }()
 
-// UnknownControlTypeError is a control record of a type that we do not know; observers skip it.
+// UnknownControlTypeError reports an unknown control record type. Observers skip such records.
 type UnknownControlTypeError struct{ Type ControlType }
 
 func (e *UnknownControlTypeError) Error() string {
 	return fmt.Sprintf("control record of unknown type %d", e.Type)
 }
 
-// ControlKey is the key of a control record of this type.
+// ControlKey returns the encoded key of a control record.
 func ControlKey(t ControlType) []byte {
 	return binary.BigEndian.AppendUint16([]byte{0, 0}, uint16(t))
 }
@@ -134,13 +134,13 @@ func ParseControlKey(key []byte) (ControlType, error) {
 	return ControlType(binary.BigEndian.Uint16(key[2:])), nil
 }
 
-// AppendControl appends the value of a control record, at the version that its Version field says.
+// AppendControl appends the encoded value of rec, at the version in its Version field.
 func AppendControl(dst []byte, rec ControlRecord) []byte {
 	v := reflect.ValueOf(rec).Elem()
 	return codec.Append(dst, rec, int16(v.FieldByName("Version").Int()))
 }
 
-// DecodeControl reads the value of a control record of type t. It keeps nothing of value.
+// DecodeControl decodes a control record value of type t. The result does not alias value.
 func DecodeControl(t ControlType, value []byte) (ControlRecord, error) {
 	s, ok := controlSchemas[t]
 	if !ok {

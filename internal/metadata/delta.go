@@ -7,24 +7,23 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Delta collects the records after an image and makes the next image. It is owned by one goroutine.
+// Delta replays records on top of an Image to produce the next one. It is not safe for concurrent use.
 //
-// Records between BeginTransaction and its end are applied at once but are not to be shown: while
-// InTransaction, a publisher waits, and what it has is Image.Stable.
+// Records of an open metadata transaction (KIP-868) are applied immediately but must not be published; see
+// InTransaction and Image.Stable.
 type Delta struct {
 	base *Image
 	next Image
 	Changes
-	// atBegin is what had changed when the open transaction began.
+	// atBegin is a copy of Changes from the start of the open transaction.
 	atBegin Changes
 }
 
-// Changes is what a Delta touched. A name or id is listed when a record spoke of it, even if in the end
-// nothing differs.
+// Changes lists the resources that a Delta's records touched, even if their final state is unchanged.
 type Changes struct {
-	// Topics by id; a topic that was made and removed again within the delta is listed as removed.
+	// Topics is keyed by topic ID. A topic created and deleted within the delta is listed as removed.
 	Topics map[kafka.UUID]*TopicChange
-	// Brokers and Controllers by id, also removed ones.
+	// Brokers and Controllers are keyed by node ID and include unregistered nodes.
 	Brokers     map[int32]bool
 	Controllers map[int32]bool
 	Configs     map[ConfigResource]bool
@@ -36,12 +35,12 @@ type Changes struct {
 	Tokens      bool
 }
 
-// TopicChange is what a Delta did to one topic.
+// TopicChange describes a Delta's changes to one topic.
 type TopicChange struct {
 	Name string
-	// Created and Removed say that the topic was not there before, or is not there any more.
+	// Created and Removed are set if the delta created or deleted the topic.
 	Created, Removed bool
-	// Partitions that were made or changed.
+	// Partitions lists the created or changed partitions.
 	Partitions map[int32]bool
 }
 
@@ -71,18 +70,18 @@ func (c Changes) topic(id kafka.UUID, name string) *TopicChange {
 	return t
 }
 
-// NewDelta begins a delta after base.
+// NewDelta returns an empty delta on top of base.
 func NewDelta(base *Image) *Delta {
 	return &Delta{base: base, next: *base, Changes: newChanges(), atBegin: newChanges()}
 }
 
-// Base is the image the delta began after.
+// Base returns the image passed to NewDelta.
 func (d *Delta) Base() *Image { return d.base }
 
-// InTransaction says whether a transaction is open after the records so far.
+// InTransaction reports whether a metadata transaction is open.
 func (d *Delta) InTransaction() bool { return d.next.before != nil }
 
-// ReplayError is a record that does not fit the state before it. A controller that meets one must stop.
+// ReplayError reports a record that is inconsistent with the current state. It is fatal for a controller.
 type ReplayError struct {
 	Offset int64
 	Record string
@@ -93,8 +92,8 @@ func (e *ReplayError) Error() string {
 	return fmt.Sprintf("%s at offset %d: %s", e.Record, e.Offset, e.Reason)
 }
 
-// Apply makes the next image, which ends at this offset of this epoch: the last of the batch, control
-// batches included. The delta must not be used afterwards.
+// Apply returns the new image. offset and epoch are those of the last consumed record, including control records. The
+// delta must not be used afterwards.
 func (d *Delta) Apply(offset int64, epoch int32) *Image {
 	d.next.offset, d.next.epoch = offset, epoch
 	if d.next.before != nil {
@@ -102,12 +101,12 @@ func (d *Delta) Apply(offset int64, epoch int32) *Image {
 		before.offset, before.epoch = offset, epoch
 		d.next.before = &before
 	}
-	// A pointer into the delta would keep the delta, with that the image it began after, and so all images there ever were.
+	// Return a copy. A pointer into the delta would retain its base image, and through it every earlier image.
 	img := d.next
 	return &img
 }
 
-// Replay applies one record that stands at offset in the log. After an error (*ReplayError) the delta is of no use.
+// Replay applies the record at offset. After a *ReplayError the delta must be discarded.
 func (d *Delta) Replay(rec Record, offset int64) error {
 	i := &d.next
 	fail := func(format string, args ...any) error {
@@ -189,12 +188,13 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		d.next, d.Changes = *i.before, d.atBegin
 	case *NoOpRecord, *ZkMigrationStateRecord:
 	default:
-		return fail("no rule to apply it")
+		return fail("unhandled record type")
 	}
 	return nil
 }
 
-// changeBroker replaces a registration by a changed copy, if it has this epoch; otherwise it says why not.
+// changeBroker applies change to a copy of a registration. It returns a reason if the broker is unknown or has another
+// epoch.
 func (d *Delta) changeBroker(id int32, epoch int64, change func(*BrokerRegistration)) string {
 	b, ok := d.next.brokers.Get(id)
 	if !ok {
@@ -210,8 +210,7 @@ func (d *Delta) changeBroker(id int32, epoch int64, change func(*BrokerRegistrat
 	return ""
 }
 
-// Current is the state after the records so far, at the offset of the base. It stays as it is when more
-// records follow.
+// Current returns an immutable image of the records replayed so far. It keeps the base image's offset.
 func (d *Delta) Current() *Image {
 	current := d.next
 	return &current

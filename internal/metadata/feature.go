@@ -19,7 +19,7 @@ const (
 // Level is a level of metadata.version. The zero Level means that none is finalized yet.
 type Level int16
 
-// Levels at which something that we write or serve begins. LevelLatest is what a new cluster gets.
+// The metadata.version levels that introduce behavior. New clusters use LevelLatest.
 const (
 	LevelMin               Level = 7
 	LevelScram             Level = 11
@@ -36,8 +36,7 @@ const (
 	LevelLatest            Level = 33
 )
 
-// levels is the table of metadata.version: each level's name, and whether it changed what is stored, so
-// that a downgrade across it is refused.
+// levels lists each metadata.version and whether it changed the metadata format, which prevents a downgrade across it.
 var levels = []struct {
 	level   Level
 	name    string
@@ -52,7 +51,7 @@ var levels = []struct {
 	{31, "4.4-IV0", false}, {32, "4.4-IV1", true}, {33, "4.4-IV2", true},
 }
 
-// String is the release name of the level, or "unknown".
+// String returns the level's release name, such as "4.0-IV1", or "unknown".
 func (l Level) String() string {
 	if l < 1 || int(l) > len(levels) {
 		return "unknown"
@@ -60,10 +59,10 @@ func (l Level) String() string {
 	return levels[l-1].name
 }
 
-// Supported says whether we can work at this level.
+// Supported reports whether this release can run at the level.
 func (l Level) Supported() bool { return l >= LevelMin && l <= LevelLatest }
 
-// DowngradeLosesMetadata says whether some level in (to, from] changed what is stored.
+// DowngradeLosesMetadata reports whether a level in (to, from] changed the metadata format.
 func DowngradeLosesMetadata(from, to Level) bool {
 	for _, l := range levels {
 		if l.level > to && l.level <= from && l.changed {
@@ -73,8 +72,8 @@ func DowngradeLosesMetadata(from, to Level) bool {
 	return false
 }
 
-// RecordVersion is the version at which rec is written at this level: the highest that the level allows,
-// except for a BrokerRegistrationChange, which takes the lowest that holds its change.
+// RecordVersion returns the version at which to write rec: the highest that the level allows or, for a
+// BrokerRegistrationChangeRecord, the lowest that can express it.
 func (l Level) RecordVersion(rec Record) int16 {
 	switch r := rec.(type) {
 	case *RegisterBrokerRecord:
@@ -109,19 +108,18 @@ func (l Level) RecordVersion(rec Record) int16 {
 	return 0
 }
 
-// Feature is a feature with the range of levels that work in this release, and the level a new cluster at
-// the latest metadata.version starts with.
+// Feature describes a feature's supported levels and its default for new clusters (KIP-584).
 type Feature struct {
 	Name     string
 	Min, Max int16
 	Default  int16
-	// From is the level of metadata.version from which on a new cluster starts with Default.
+	// From is the lowest metadata.version at which a new cluster uses Default.
 	From Level
 }
 
-// SupportedFeatures is the one table of what this release announces, by name. Raising a row announces the
-// feature; one with Max 0 is left out everywhere. Stele's voters can change at either level of kraft.version, so
-// an upgrade of that feature is stored as a FeatureLevel record, which Kafka's nodes skip.
+// SupportedFeatures returns the features that this release advertises, sorted by name; those with Max 0 are omitted.
+// Stele can change voters at either kraft.version, so it stores an upgrade of that feature as a FeatureLevelRecord,
+// which Kafka nodes skip.
 func SupportedFeatures() []Feature {
 	return slices.DeleteFunc(slices.Clone(features), func(f Feature) bool { return f.Max == 0 })
 }
@@ -136,7 +134,7 @@ var features = []Feature{
 	{FeatureTransaction, 0, 2, 2, 24},
 }
 
-// SupportedFeature returns the range of one feature, 0-0 and false when it is not announced.
+// SupportedFeature returns a feature by name, or the range 0 to 0 and false if it is not advertised.
 func SupportedFeature(name string) (Feature, bool) {
 	for _, f := range features {
 		if f.Name == name && f.Max > 0 {
@@ -151,7 +149,7 @@ func IsAbsentFeature(name string) bool {
 	return slices.ContainsFunc(features, func(f Feature) bool { return f.Name == name && f.Max == 0 })
 }
 
-// UnsupportedFeatureError is a finalized feature at a level that this release does not serve.
+// UnsupportedFeatureError reports a finalized feature level that this release does not support.
 type UnsupportedFeatureError struct {
 	Name     string
 	Level    int16
@@ -162,8 +160,8 @@ func (e *UnsupportedFeatureError) Error() string {
 	return fmt.Sprintf("%s is finalized at level %d, this release supports %d to %d", e.Name, e.Level, e.Min, e.Max)
 }
 
-// CheckFeatures says whether all finalized features are at levels that this release serves. A controller
-// must not work on an image for which this is an *UnsupportedFeatureError.
+// CheckFeatures returns an *UnsupportedFeatureError if a finalized feature level is unsupported. A controller must not
+// run on such an image.
 func (i *Image) CheckFeatures() error {
 	for name, level := range i.features.All() {
 		if f, _ := SupportedFeature(name); level < f.Min || level > f.Max {

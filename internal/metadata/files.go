@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// MetaProperties says to which cluster and node a log directory belongs. Absent values are nil or the zero id.
+// MetaProperties is the content of a directory's meta.properties file. Absent keys have zero values.
 type MetaProperties struct {
 	// Version is 1, or 0 for directories of a cluster that once had ZooKeeper.
 	Version     int
@@ -19,7 +19,7 @@ type MetaProperties struct {
 	DirectoryID kafka.UUID
 }
 
-// MetaPropertiesError names the key that makes a meta.properties unusable.
+// MetaPropertiesError reports an invalid or missing key in meta.properties.
 type MetaPropertiesError struct {
 	Key    string
 	Value  string
@@ -30,7 +30,8 @@ func (e *MetaPropertiesError) Error() string {
 	return fmt.Sprintf("meta.properties: %s=%q: %s", e.Key, e.Value, e.Reason)
 }
 
-// ParseMetaProperties reads a meta.properties file of version 0 or 1. A reserved directory.id is refused.
+// ParseMetaProperties decodes meta.properties of version 0 or 1. Invalid values, including a reserved directory.id,
+// return *MetaPropertiesError.
 func ParseMetaProperties(text []byte) (MetaProperties, error) {
 	values := map[string]string{}
 	for _, p := range config.ParseProperties(string(text)) {
@@ -46,7 +47,7 @@ func ParseMetaProperties(text []byte) (MetaProperties, error) {
 	}
 	m.ClusterID = values["cluster.id"]
 	if !utf8.ValidString(m.ClusterID) {
-		return m, &MetaPropertiesError{"cluster.id", m.ClusterID, "is not text"}
+		return m, &MetaPropertiesError{"cluster.id", m.ClusterID, "is not valid UTF-8"}
 	}
 	nodeKey := [...]string{"broker.id", "node.id"}[m.Version]
 	if text, ok := values[nodeKey]; ok {
@@ -75,7 +76,7 @@ func ParseMetaProperties(text []byte) (MetaProperties, error) {
 	return m, nil
 }
 
-// Format writes the file at its version.
+// Format encodes the file at m.Version.
 func (m MetaProperties) Format() []byte {
 	props := []config.Property{{Key: "version", Value: strconv.Itoa(m.Version)}}
 	if m.ClusterID != "" {
@@ -91,7 +92,7 @@ func (m MetaProperties) Format() []byte {
 	return []byte(config.FormatProperties(props))
 }
 
-// QuorumState is the file in which a quorum member keeps its epoch, vote and leader; -1 is none.
+// QuorumState is the content of the quorum-state file: a member's epoch, vote and leader. An ID of -1 means none.
 type QuorumState struct {
 	LeaderID    int32
 	LeaderEpoch int32
@@ -125,7 +126,7 @@ type quorumStateV1 struct {
 	DataVersion      int16      `json:"data_version"`
 }
 
-// QuorumStateError says why a quorum-state file is unusable.
+// QuorumStateError reports an invalid quorum-state file.
 type QuorumStateError struct{ Reason string }
 
 func (e *QuorumStateError) Error() string { return "quorum-state: " + e.Reason }
@@ -162,7 +163,7 @@ func ParseQuorumState(text []byte) (QuorumState, error) {
 	return QuorumState{}, &QuorumStateError{fmt.Sprintf("data_version is %d, must be 0 or 1", *version.DataVersion)}
 }
 
-// Format writes the file at its version: one line of JSON.
+// Format encodes the file as one line of JSON, at q.DataVersion.
 func (q QuorumState) Format() []byte {
 	var v any
 	if q.DataVersion == 0 {
@@ -181,8 +182,7 @@ func (q QuorumState) Format() []byte {
 	return out
 }
 
-// BootstrapRecords are the records that a new cluster at this level begins with, as a format command
-// prepares them: the levels of the features this release serves, metadata.version first.
+// BootstrapRecords returns the initial feature levels of a cluster formatted at level, with metadata.version first.
 func BootstrapRecords(level Level) []Record {
 	out := []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: int16(level)}}
 	for _, f := range features {

@@ -8,9 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Image is the state of the cluster after all records up to an offset. It never changes and may be read
-// from everywhere; a Delta makes the next one. All its parts are persistent maps, so a new image costs
-// O(log n) per record and shares everything else with the one before: going back is keeping the old pointer.
+// Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a
+// Delta derives the next image in O(log n) per record, and rolling back means keeping the old pointer.
 type Image struct {
 	offset      int64
 	epoch       int32
@@ -21,7 +20,7 @@ type Image struct {
 	topicNames  Map[kafka.UUID, string]
 	configs     Map[ConfigResource, Map[string, string]]
 	quotas      Map[string, *ClientQuota]
-	// nextProducerID is -1 until a block was given out.
+	// nextProducerID is -1 until the first block is allocated.
 	nextProducerID int64
 	acls           Map[kafka.UUID, *AccessControlEntryRecord]
 	scram          Map[ScramKey, *UserScramCredentialRecord]
@@ -30,7 +29,7 @@ type Image struct {
 	before *Image
 }
 
-// EmptyImage is the state before the first record.
+// EmptyImage returns the image of an empty metadata log.
 func EmptyImage() *Image {
 	return &Image{
 		offset:         -1,
@@ -49,17 +48,16 @@ func EmptyImage() *Image {
 	}
 }
 
-// Offset is the last offset of the metadata log that the image contains, -1 for none; Epoch is the leader
-// epoch of that offset, -1 for none.
+// Offset returns the last metadata log offset in the image, or -1.
 func (i *Image) Offset() int64 { return i.offset }
 
-// Epoch is the leader epoch of the last contained offset, -1 for none.
+// Epoch returns the leader epoch of Offset, or -1.
 func (i *Image) Epoch() int32 { return i.epoch }
 
-// InTransaction says whether the log stands between BeginTransaction and its end.
+// InTransaction reports whether a metadata transaction is open.
 func (i *Image) InTransaction() bool { return i.before != nil }
 
-// Stable is the image without an unfinished transaction: this one, or the one at BeginTransaction.
+// Stable returns the image without the changes of an open transaction.
 func (i *Image) Stable() *Image {
 	if i.before != nil {
 		return i.before
@@ -67,29 +65,29 @@ func (i *Image) Stable() *Image {
 	return i
 }
 
-// MetadataVersion is the finalized level, 0 while there is none.
+// MetadataVersion returns the finalized metadata.version, or 0.
 func (i *Image) MetadataVersion() Level {
 	n, _ := i.features.Get(FeatureMetadataVersion)
 	return Level(n)
 }
 
-// Feature is the finalized level of a feature, 0 when there is none.
+// Feature returns the finalized level of a feature, or 0.
 func (i *Image) Feature(name string) int16 {
 	n, _ := i.features.Get(name)
 	return n
 }
 
-// Features are the finalized features, metadata.version among them.
+// Features returns the finalized feature levels, including metadata.version.
 func (i *Image) Features() Map[string, int16] { return i.features }
 
-// ELREnabled says whether eligible leader replicas are kept.
+// ELREnabled reports whether eligible leader replicas (KIP-966) are enabled.
 func (i *Image) ELREnabled() bool { return i.Feature(FeatureELR) > 0 }
 
-// NextProducerID is the first producer id that has not been given out.
+// NextProducerID returns the first unallocated producer ID.
 func (i *Image) NextProducerID() int64 { return max(i.nextProducerID, 0) }
 
-// Records yields the records that make this image out of an empty one, in the order of a snapshot, without
-// an unfinished transaction. They are written at MetadataVersion().RecordVersion.
+// Records yields the records that recreate the stable image, in snapshot order. Encode them at
+// MetadataVersion().RecordVersion.
 func (i *Image) Records() iter.Seq[Record] {
 	i = i.Stable()
 	parts := []func(func(Record) bool) bool{
@@ -123,7 +121,7 @@ func (i *Image) producerIDRecords(yield func(Record) bool) bool {
 	return i.nextProducerID < 0 || yield(&ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: i.nextProducerID})
 }
 
-// SnapshotError is a record that could not be written into a snapshot.
+// SnapshotError reports a record that could not be encoded for a snapshot.
 type SnapshotError struct {
 	Record string
 	Err    error
@@ -132,8 +130,7 @@ type SnapshotError struct {
 func (e *SnapshotError) Error() string { return fmt.Sprintf("snapshot: %s: %v", e.Record, e.Err) }
 func (e *SnapshotError) Unwrap() error { return e.Err }
 
-// Encoded is the values of Records at the image's level, one after another. Two images with equal state
-// have equal values.
+// Encoded returns Records encoded at the image's metadata.version. Equal states have equal encodings.
 func (i *Image) Encoded() ([][]byte, error) {
 	level := i.Stable().MetadataVersion()
 	var out [][]byte

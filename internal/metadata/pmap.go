@@ -24,7 +24,7 @@ func newMap[K, V any](compare func(a, b K) int) Map[K, V] { return Map[K, V]{com
 
 func newOrderedMap[K cmp.Ordered, V any]() Map[K, V] { return newMap[K, V](cmp.Compare[K]) }
 
-// Len is the number of entries.
+// Len returns the number of entries.
 func (m Map[K, V]) Len() int { return m.size }
 
 // Get returns the value of a key.
@@ -47,7 +47,7 @@ func (m Map[K, V]) All() iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) { m.root.walk(yield) }
 }
 
-// From yields the entries whose key is not below the given one, in order.
+// From yields the entries with keys >= key, in order.
 func (m Map[K, V]) From(key K) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) { m.root.walkFrom(m.compare, key, yield) }
 }
@@ -66,7 +66,7 @@ func (n *node[K, V]) walkFrom(compare func(a, b K) int, key K, yield func(K, V) 
 	return n.left.walkFrom(compare, key, yield) && yield(n.key, n.value) && n.right.walk(yield)
 }
 
-// Set returns the map with the key at this value.
+// Set returns a map in which key has the given value.
 func (m Map[K, V]) Set(key K, value V) Map[K, V] {
 	root, added := m.set(m.root, key, value)
 	m.root = root
@@ -132,7 +132,7 @@ func (n *node[K, V]) tall() int8 {
 	return n.height
 }
 
-// balance restores the AVL property at n, which this change owns, and its height.
+// balance rebalances n and updates its height. n must be an unshared copy.
 func balance[K, V any](n *node[K, V]) *node[K, V] {
 	switch d := n.left.tall() - n.right.tall(); {
 	case d > 1:

@@ -5,17 +5,17 @@ import (
 	"strings"
 )
 
-// ClientQuota is the quotas of one entity. It must not be changed.
+// ClientQuota holds the immutable quotas of one entity.
 type ClientQuota struct {
 	// Entity is sorted by type; a nil name is the default entity.
 	Entity []QuotaEntity
 	values Map[string, float64]
 }
 
-// Values are the entity's quotas by key.
+// Values returns the quotas by key.
 func (q *ClientQuota) Values() Map[string, float64] { return q.values }
 
-// QuotaKey is a text that is the same for the same entity, in whatever order its parts are given.
+// QuotaKey returns a canonical map key for entity, independent of component order.
 func QuotaKey(entity []QuotaEntity) string {
 	var b strings.Builder
 	for _, e := range sortedEntity(entity) {
@@ -40,7 +40,7 @@ func sortedEntity(entity []QuotaEntity) []QuotaEntity {
 	return out
 }
 
-// ClientQuotas are all quotas by QuotaKey of their entity.
+// ClientQuotas returns all quotas, keyed by QuotaKey.
 func (i *Image) ClientQuotas() Map[string, *ClientQuota] { return i.quotas }
 
 // ClientQuota returns one quota of an entity.

@@ -1,8 +1,8 @@
-// Package metadata holds the records of the metadata log and of its control batches with their codecs,
-// the files beside that log, the table of feature levels, and the image: the state of the cluster that the
-// records add up to.
+// Package metadata defines the KRaft metadata records (KIP-631) and control records, the cluster image built from them,
+// feature levels, and the meta.properties and quorum-state formats.
 //
-// Everything but the image's Delta is a value or a pure function; images are immutable and may be shared.
+// Start with [Image] and [Delta.Replay]. An image and everything reachable from it is immutable and may be shared
+// without locks. A Delta belongs to one goroutine. The package does no I/O.
 package metadata
 
 import (
@@ -17,7 +17,7 @@ import (
 
 // Record is one record of the metadata log, a pointer to one of the structs below.
 type Record interface {
-	// RecordKey is the number of the record's kind.
+	// RecordKey returns the record's API key.
 	RecordKey() int16
 }
 
@@ -30,7 +30,7 @@ type Endpoint struct {
 	Unknown          codec.Tags
 }
 
-// FeatureRange is a feature with the levels a node can work with.
+// FeatureRange is the range of a feature's levels that a node supports.
 type FeatureRange struct {
 	Name                string
 	MinSupportedVersion int16
@@ -95,10 +95,10 @@ type ConfigRecord struct {
 	Unknown      codec.Tags
 }
 
-// LeaderUnchanged is the Leader of a PartitionChangeRecord that sets none.
+// LeaderUnchanged in a PartitionChangeRecord keeps the current leader and leader epoch.
 const LeaderUnchanged int32 = -2
 
-// PartitionChangeRecord changes a partition; nil, LeaderUnchanged and recovery state -1 leave things as they are.
+// PartitionChangeRecord updates a partition. nil slices, LeaderUnchanged and recovery state -1 mean no change.
 type PartitionChangeRecord struct {
 	PartitionID            int32 `kafka:"default=-1"`
 	TopicID                kafka.UUID
@@ -114,14 +114,14 @@ type PartitionChangeRecord struct {
 	Unknown                codec.Tags
 }
 
-// FenceBrokerRecord fences a broker; not written since level 6.
+// FenceBrokerRecord fences a broker. It is not written since metadata.version 3.3-IV2.
 type FenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
 	Unknown codec.Tags
 }
 
-// UnfenceBrokerRecord unfences a broker; not written since level 6.
+// UnfenceBrokerRecord unfences a broker. It is not written since metadata.version 3.3-IV2.
 type UnfenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
@@ -164,7 +164,7 @@ type FeatureLevelRecord struct {
 	Unknown      codec.Tags
 }
 
-// QuotaEntity is one part of the entity a quota is for; a nil name is the default entity.
+// QuotaEntity is one component of a quota entity. A nil name means the default entity.
 type QuotaEntity struct {
 	EntityType string
 	EntityName *string
@@ -180,7 +180,7 @@ type ClientQuotaRecord struct {
 	Unknown codec.Tags
 }
 
-// ProducerIDsRecord says that all producer ids below NextProducerID are given out.
+// ProducerIDsRecord allocates the producer IDs below NextProducerID.
 type ProducerIDsRecord struct {
 	BrokerID       int32
 	BrokerEpoch    int64 `kafka:"default=-1"`
@@ -199,7 +199,7 @@ type BrokerRegistrationChangeRecord struct {
 	Unknown              codec.Tags
 }
 
-// AccessControlEntryRecord adds an access rule.
+// AccessControlEntryRecord adds an ACL.
 type AccessControlEntryRecord struct {
 	ID             kafka.UUID
 	ResourceType   int8
@@ -212,16 +212,16 @@ type AccessControlEntryRecord struct {
 	Unknown        codec.Tags
 }
 
-// RemoveAccessControlEntryRecord removes an access rule.
+// RemoveAccessControlEntryRecord removes an ACL.
 type RemoveAccessControlEntryRecord struct {
 	ID      kafka.UUID
 	Unknown codec.Tags
 }
 
-// NoOpRecord changes nothing but the offset.
+// NoOpRecord only advances the offset (KIP-835).
 type NoOpRecord struct{ Unknown codec.Tags }
 
-// ZkMigrationStateRecord is from the days of ZooKeeper; accepted and ignored.
+// ZkMigrationStateRecord is left by a ZooKeeper migration and is ignored.
 type ZkMigrationStateRecord struct {
 	ZkMigrationState int8
 	Unknown          codec.Tags
@@ -234,16 +234,16 @@ type RemoveUserScramCredentialRecord struct {
 	Unknown   codec.Tags
 }
 
-// BeginTransactionRecord opens a group of records that takes effect as a whole or not at all.
+// BeginTransactionRecord starts a metadata transaction (KIP-868).
 type BeginTransactionRecord struct {
 	Name    *string `kafka:"tag=0"`
 	Unknown codec.Tags
 }
 
-// EndTransactionRecord makes the records since BeginTransaction take effect.
+// EndTransactionRecord commits the open metadata transaction.
 type EndTransactionRecord struct{ Unknown codec.Tags }
 
-// AbortTransactionRecord undoes the records since BeginTransaction.
+// AbortTransactionRecord rolls back the open metadata transaction.
 type AbortTransactionRecord struct {
 	Reason  *string `kafka:"tag=0"`
 	Unknown codec.Tags
@@ -306,7 +306,7 @@ func (*RegisterControllerRecord) RecordKey() int16        { return 27 } // Recor
 func (*ClearELRRecord) RecordKey() int16                  { return 28 } // RecordKey implements Record.
 func (*UnregisterControllerRecord) RecordKey() int16      { return 29 } // RecordKey implements Record.
 
-// schema is a kind of record: its newest version, a maker of empty ones, and its field plan.
+// schema describes a record type.
 type schema struct {
 	name       string
 	maxVersion int16
@@ -333,24 +333,24 @@ var schemas = func() map[int16]*schema {
 	return out
 }()
 
-// frameVersion is the version of the frame around a record: version, key, record version, body.
+// frameVersion is the version of the record framing: frame version, API key, record version, body.
 const frameVersion = 1
 
-// FrameVersionError is a record in a frame that we do not know.
+// FrameVersionError reports an unsupported frame version.
 type FrameVersionError struct{ Version uint32 }
 
 func (e *FrameVersionError) Error() string {
 	return fmt.Sprintf("metadata record has frame version %d, want %d", e.Version, frameVersion)
 }
 
-// UnknownRecordError is a record of a kind that we do not know.
+// UnknownRecordError reports an unknown record type.
 type UnknownRecordError struct{ Key uint32 }
 
 func (e *UnknownRecordError) Error() string {
 	return fmt.Sprintf("metadata record of unknown kind %d", e.Key)
 }
 
-// RecordVersionError is a record at a version that we do not know.
+// RecordVersionError reports an unsupported record version.
 type RecordVersionError struct {
 	Name    string
 	Version uint32
@@ -361,18 +361,18 @@ func (e *RecordVersionError) Error() string {
 	return fmt.Sprintf("%s at version %d, newest known is %d", e.Name, e.Version, e.Max)
 }
 
-// TrailingBytesError is a record that is followed by bytes that are not part of it.
+// TrailingBytesError reports extra bytes after a record.
 type TrailingBytesError struct {
 	Name  string
 	Count int
 }
 
 func (e *TrailingBytesError) Error() string {
-	return fmt.Sprintf("%s is followed by %d bytes that are not part of it", e.Name, e.Count)
+	return fmt.Sprintf("%s has %d trailing bytes", e.Name, e.Count)
 }
 
-// AppendRecord appends the value of a metadata log record to dst. Fields that the version does not have are
-// left out: the writer chooses a version that holds what it says (see Features.RecordVersion).
+// AppendRecord appends the framed encoding of rec, omitting fields that version lacks; see Level.RecordVersion. An
+// unsupported version returns *RecordVersionError.
 func AppendRecord(dst []byte, rec Record, version int16) ([]byte, error) {
 	s := schemas[rec.RecordKey()]
 	if version < 0 || version > s.maxVersion {
@@ -384,8 +384,8 @@ func AppendRecord(dst []byte, rec Record, version int16) ([]byte, error) {
 	return codec.Append(dst, rec, version), nil
 }
 
-// DecodeRecord reads the value of a metadata log record. It keeps nothing of b. Any fault is one of
-// *FrameVersionError, *UnknownRecordError, *RecordVersionError, *TrailingBytesError and *MalformedError.
+// DecodeRecord decodes a framed record. The result does not alias b. It returns *FrameVersionError,
+// *UnknownRecordError, *RecordVersionError, *TrailingBytesError or *codec.MalformedError.
 func DecodeRecord(b []byte) (rec Record, version int16, err error) {
 	var header [3]uint64
 	rest := b
@@ -417,5 +417,5 @@ func DecodeRecord(b []byte) (rec Record, version int16, err error) {
 	return p.Interface().(Record), int16(v), nil
 }
 
-// RecordName is the name of a record's kind, for logs and dumps.
+// RecordName returns the name of the record's type.
 func RecordName(rec Record) string { return schemas[rec.RecordKey()].name }

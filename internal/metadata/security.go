@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// ScramKey is a user's credential for one mechanism (1 SHA-256, 2 SHA-512).
+// ScramKey identifies a SCRAM credential. Mechanism is 1 for SHA-256 and 2 for SHA-512.
 type ScramKey struct {
 	User      string
 	Mechanism int8
@@ -18,13 +18,13 @@ func (k ScramKey) compare(o ScramKey) int {
 	return cmp.Or(strings.Compare(k.User, o.User), cmp.Compare(k.Mechanism, o.Mechanism))
 }
 
-// ACLs are the access rules by id. The records must not be changed.
+// ACLs returns the ACLs by ID. The caller must not modify the records.
 func (i *Image) ACLs() Map[kafka.UUID, *AccessControlEntryRecord] { return i.acls }
 
-// ScramCredentials are all credentials. The records must not be changed.
+// ScramCredentials returns all SCRAM credentials. The caller must not modify the records.
 func (i *Image) ScramCredentials() Map[ScramKey, *UserScramCredentialRecord] { return i.scram }
 
-// DelegationTokens are all tokens by id. The records must not be changed.
+// DelegationTokens returns the tokens by ID. The caller must not modify the records.
 func (i *Image) DelegationTokens() Map[string, *DelegationTokenRecord] { return i.tokens }
 
 func (d *Delta) replaySecurity(rec Record) string {
@@ -35,7 +35,7 @@ func (d *Delta) replaySecurity(rec Record) string {
 		i.acls = i.acls.Set(r.ID, r)
 	case *RemoveAccessControlEntryRecord:
 		if _, ok := i.acls.Get(r.ID); !ok {
-			return fmt.Sprintf("no access rule has id %s", r.ID)
+			return fmt.Sprintf("no ACL has id %s", r.ID)
 		}
 		d.ACLs = true
 		i.acls = i.acls.Delete(r.ID)

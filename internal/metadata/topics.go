@@ -7,25 +7,26 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Leader recovery states.
+// Leader recovery states (KIP-704).
 const (
 	Recovered  int8 = 0
 	Recovering int8 = 1
 )
 
-// NoLeader is the leader of a partition that has none.
+// NoLeader is the leader ID of an offline partition.
 const NoLeader int32 = -1
 
-// Partition is the state of one partition. It must not be changed.
+// Partition is the immutable state of one partition.
 type Partition struct {
 	ID       int32
 	Replicas []int32
-	// Directories says where each replica is, in the order of Replicas.
+	// Directories holds each replica's log directory ID, parallel to Replicas.
 	Directories      []kafka.UUID
 	ISR              []int32
 	RemovingReplicas []int32
 	AddingReplicas   []int32
-	// ELR are the eligible leader replicas, LastKnownELR the leader noted down when there was none left.
+	// ELR lists the eligible leader replicas (KIP-966). LastKnownELR holds the last leader of a partition that became
+	// leaderless.
 	ELR            []int32
 	LastKnownELR   []int32
 	Leader         int32
@@ -34,12 +35,12 @@ type Partition struct {
 	RecoveryState  int8
 }
 
-// Reassigning says that replicas are being added or removed.
+// Reassigning reports whether a reassignment is in progress.
 func (p *Partition) Reassigning() bool {
 	return len(p.AddingReplicas) > 0 || len(p.RemovingReplicas) > 0
 }
 
-// Directory is where the replica on a broker is; false when the broker has none.
+// Directory returns the directory ID of the replica on broker, or false if there is none.
 func (p *Partition) Directory(broker int32) (kafka.UUID, bool) {
 	at := slices.Index(p.Replicas, broker)
 	if at < 0 || at >= len(p.Directories) {
@@ -48,7 +49,7 @@ func (p *Partition) Directory(broker int32) (kafka.UUID, bool) {
 	return p.Directories[at], true
 }
 
-// Record is the partition as a record.
+// Record returns the record that recreates the partition.
 func (p *Partition) Record(topic kafka.UUID) *PartitionRecord {
 	return &PartitionRecord{
 		PartitionID: p.ID, TopicID: topic, Replicas: p.Replicas, ISR: p.ISR, RemovingReplicas: p.RemovingReplicas, AddingReplicas: p.AddingReplicas,
@@ -64,23 +65,23 @@ func nilIfEmpty(ids []int32) []int32 {
 	return ids
 }
 
-// Topic is a topic with its partitions. It must not be changed.
+// Topic is an immutable topic with its partitions.
 type Topic struct {
 	ID         kafka.UUID
 	Name       string
 	partitions Map[int32, *Partition]
 }
 
-// Partitions are the topic's partitions by number.
+// Partitions returns the partitions by index.
 func (t *Topic) Partitions() Map[int32, *Partition] { return t.partitions }
 
 // Partition returns one partition.
 func (t *Topic) Partition(id int32) (*Partition, bool) { return t.partitions.Get(id) }
 
-// NumPartitions is how many partitions the topic has.
+// NumPartitions returns the partition count.
 func (t *Topic) NumPartitions() int { return t.partitions.Len() }
 
-// Topics are all topics by name.
+// Topics returns all topics by name.
 func (i *Image) Topics() Map[string, *Topic] { return i.topics }
 
 // Topic returns a topic by name.
@@ -112,7 +113,7 @@ func newPartition(r *PartitionRecord) *Partition {
 	}
 }
 
-// directoriesFor fills in Migrating where a record does not say where the replicas are.
+// directoriesFor returns dirs or, if it is empty, DirMigrating for each replica.
 func directoriesFor(replicas []int32, dirs []kafka.UUID) []kafka.UUID {
 	if len(dirs) > 0 {
 		return dirs
@@ -120,7 +121,7 @@ func directoriesFor(replicas []int32, dirs []kafka.UUID) []kafka.UUID {
 	return make([]kafka.UUID, len(replicas))
 }
 
-// Change is the partition after a change record.
+// Change returns a copy of p with r applied.
 func (p *Partition) Change(r *PartitionChangeRecord) *Partition {
 	n := *p
 	if r.ISR != nil {
@@ -155,7 +156,7 @@ func (p *Partition) Change(r *PartitionChangeRecord) *Partition {
 	return &n
 }
 
-// NewPartitionChange is a change record that changes nothing yet.
+// NewPartitionChange returns a change record with every field set to "no change".
 func NewPartitionChange(topic kafka.UUID, partition int32) *PartitionChangeRecord {
 	return &PartitionChangeRecord{TopicID: topic, PartitionID: partition, Leader: LeaderUnchanged, LeaderRecoveryState: -1}
 }
@@ -174,7 +175,7 @@ func (i *Image) topicRecords(yield func(Record) bool) bool {
 	return true
 }
 
-// replayTopics applies a record about topics; the answer says what is wrong, "" for nothing.
+// replayTopics applies a topic or partition record. It returns the reason for a failure, or "".
 func (d *Delta) replayTopics(rec Record) string {
 	i := &d.next
 	switch r := rec.(type) {
@@ -213,7 +214,7 @@ func (d *Delta) replayTopics(rec Record) string {
 			return ""
 		}
 		if _, ok := i.topics.Get(r.TopicName); !ok {
-			return fmt.Sprintf("no topic is called %s", r.TopicName)
+			return fmt.Sprintf("topic %s does not exist", r.TopicName)
 		}
 		d.clearELR(r.TopicName)
 	}
@@ -237,7 +238,7 @@ func (d *Delta) setPartition(topic kafka.UUID, id int32, change func(*Partition)
 	return ""
 }
 
-// clearELR forgets the eligible leaders of a topic, which counts as a change of each partition that had any.
+// clearELR clears a topic's eligible leader replicas and bumps the epoch of each affected partition.
 func (d *Delta) clearELR(name string) {
 	t, _ := d.next.topics.Get(name)
 	for id, p := range t.partitions.All() {

@@ -1,12 +1,11 @@
-// Package record reads, checks, builds and compresses record batches of format v2, the unit in which
-// Kafka sends, stores and replicates records.
+// Package record reads, validates, builds and compresses Kafka record batches of format v2 (KIP-98).
 //
-// A Batch is the batch's own bytes; its methods read the header in place. Bytes from outside go through
-// SplitProduce and ValidateForAppend, or through Peek and a RecordIterator; none of these panics or
-// allocates more than the bytes justify, whatever they hold.
+// Start with [Batch], which accesses header fields in place, and [ValidateForAppend]. Untrusted bytes must enter
+// through [SplitProduce] or [Peek]. Parsing never panics and never allocates based on an unchecked length.
 //
-// Functions are safe for concurrent use. A Batch may be read concurrently; its setters, a Builder and a
-// RecordIterator belong to one goroutine at a time.
+// Functions are safe for concurrent use, and so is reading a Batch. Batch setters, [Builder] and [RecordIterator] are
+// not. Decompression with a large window blocks on a process-wide semaphore until the iteration ends, so do not nest
+// iterations over compressed batches.
 package record
 
 import (
@@ -19,13 +18,12 @@ import (
 const (
 	// LogOverhead is the size of base offset and batch length, which the batch length does not count.
 	LogOverhead = 12
-	// HeaderSize is the size of a batch without records, and the least a batch can have.
+	// HeaderSize is the size of a batch header, and so the minimum size of a batch.
 	HeaderSize = 61
-	// Magic is the one batch format that is read and written.
+	// Magic is the only supported batch format version.
 	Magic = 2
 
-	// NoTimestamp, NoProducerID, NoProducerEpoch, NoSequence and NoLeaderEpoch stand in a header where
-	// there is no such thing.
+	// NoTimestamp, NoProducerID, NoProducerEpoch, NoSequence and NoLeaderEpoch mark unset header fields.
 	NoTimestamp     int64 = -1
 	NoProducerID    int64 = -1
 	NoProducerEpoch int16 = -1
@@ -33,7 +31,7 @@ const (
 	NoLeaderEpoch   int32 = -1
 )
 
-// Where the header's fields are.
+// Byte positions of the header fields.
 const (
 	atBaseOffset      = 0
 	atBatchLength     = 8
@@ -61,13 +59,13 @@ const (
 	knownAttributes   = 0x7f
 )
 
-// TimestampType says what the timestamps of a batch mean.
+// TimestampType is the source of a batch's timestamps (KIP-32).
 type TimestampType int8
 
 const (
-	// CreateTime timestamps were given by the producer, one per record.
+	// CreateTime timestamps are set per record by the producer.
 	CreateTime TimestampType = 0
-	// LogAppendTime timestamps were given by the leader: the batch's MaxTimestamp is that of every record.
+	// LogAppendTime is set by the leader. The batch's MaxTimestamp applies to every record.
 	LogAppendTime TimestampType = 1
 )
 
@@ -80,35 +78,35 @@ func (t TimestampType) String() string {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Batch is one whole batch: exactly its bytes, header included. Methods panic if it is shorter than
-// HeaderSize; what Peek, Batches, Builder and ValidateForAppend return never is.
+// Batch is one encoded record batch, including its header. Methods panic if it is shorter than HeaderSize, which
+// batches from Batches, Builder and ValidateForAppend never are.
 type Batch []byte
 
 func (b Batch) int32At(at int) int32 { return int32(binary.BigEndian.Uint32(b[at:])) }
 func (b Batch) int64At(at int) int64 { return int64(binary.BigEndian.Uint64(b[at:])) }
 
-// BaseOffset is the offset of the first record the batch was written with.
+// BaseOffset returns the batch's first offset. Compaction does not change it.
 func (b Batch) BaseOffset() int64 { return b.int64At(atBaseOffset) }
 
-// Length is the size in bytes of the whole batch as its header says it: batchLength + LogOverhead.
+// Length returns the total size in bytes according to the header: batchLength + LogOverhead.
 func (b Batch) Length() int { return int(b.int32At(atBatchLength)) + LogOverhead }
 
-// PartitionLeaderEpoch is the epoch of the leader that appended the batch, -1 before that.
+// PartitionLeaderEpoch returns the leader epoch in which the batch was appended, or -1.
 func (b Batch) PartitionLeaderEpoch() int32 { return b.int32At(atLeaderEpoch) }
 
-// Magic is the format version, 2 in every usable batch.
+// Magic returns the format version.
 func (b Batch) Magic() int8 { return int8(b[atMagic]) }
 
-// CRC is the checksum in the header; VerifyCRC compares it.
+// CRC returns the stored checksum. See VerifyCRC.
 func (b Batch) CRC() uint32 { return binary.BigEndian.Uint32(b[atCRC:]) }
 
-// Attributes is the attribute field as it stands, unused bits included.
+// Attributes returns the raw attributes field, including unused bits.
 func (b Batch) Attributes() int16 { return int16(binary.BigEndian.Uint16(b[atAttributes:])) }
 
-// Codec is the compression of the records; it may be one that does not exist (Codec.Known).
+// Codec returns the compression codec, which may be invalid; see Codec.Known.
 func (b Batch) Codec() Codec { return Codec(b[atAttributes+1] & codecMask) }
 
-// TimestampType says whether MaxTimestamp is the time of every record.
+// TimestampType returns the batch's timestamp type.
 func (b Batch) TimestampType() TimestampType {
 	if b[atAttributes+1]&flagLogAppendTime != 0 {
 		return LogAppendTime
@@ -116,17 +114,17 @@ func (b Batch) TimestampType() TimestampType {
 	return CreateTime
 }
 
-// IsTransactional says whether the batch belongs to a transaction (markers included).
+// IsTransactional reports whether the batch holds transactional data or an end marker.
 func (b Batch) IsTransactional() bool { return b[atAttributes+1]&flagTransactional != 0 }
 
-// IsControl says whether the records are control records, which consumers skip.
+// IsControl reports whether the batch holds control records.
 func (b Batch) IsControl() bool { return b[atAttributes+1]&flagControl != 0 }
 
-// HasDeleteHorizon says whether the cleaner has set a delete horizon.
+// HasDeleteHorizon reports whether the cleaner has set a delete horizon.
 func (b Batch) HasDeleteHorizon() bool { return b[atAttributes+1]&flagDeleteHorizon != 0 }
 
-// DeleteHorizon is the time in ms from which the cleaner may drop the tombstones or the marker in the
-// batch, if it has been set.
+// DeleteHorizon returns the time (Unix ms) after which compaction may remove the batch's tombstones or marker
+// (KIP-534), if set.
 func (b Batch) DeleteHorizon() (int64, bool) {
 	if !b.HasDeleteHorizon() {
 		return 0, false
@@ -134,36 +132,34 @@ func (b Batch) DeleteHorizon() (int64, bool) {
 	return b.BaseTimestamp(), true
 }
 
-// LastOffsetDelta is the last offset the batch was written with, less its base offset. Cleaning does not
-// change it.
+// LastOffsetDelta returns LastOffset minus BaseOffset. Compaction does not change it.
 func (b Batch) LastOffsetDelta() int32 { return b.int32At(atLastOffsetDelta) }
 
-// LastOffset is the last offset the batch covers, whether or not a record still has it.
+// LastOffset returns the batch's last offset, even if compaction has removed that record.
 func (b Batch) LastOffset() int64 { return b.BaseOffset() + int64(b.LastOffsetDelta()) }
 
-// NextOffset is the offset after the last one the batch covers.
+// NextOffset returns LastOffset + 1.
 func (b Batch) NextOffset() int64 { return b.LastOffset() + 1 }
 
-// BaseTimestamp is what timestamp deltas count from, in ms; -1 in a batch without records.
+// BaseTimestamp returns the base of the timestamp deltas (Unix ms), or -1 for an empty batch.
 func (b Batch) BaseTimestamp() int64 { return b.int64At(atBaseTimestamp) }
 
-// MaxTimestamp is the largest timestamp of the records in ms, the append time under LogAppendTime, or -1.
+// MaxTimestamp returns the max record timestamp or the log append time (Unix ms), or -1.
 func (b Batch) MaxTimestamp() int64 { return b.int64At(atMaxTimestamp) }
 
-// ProducerID is -1 when the producer is not idempotent.
+// ProducerID returns the producer ID, or -1 for a non-idempotent producer.
 func (b Batch) ProducerID() int64 { return b.int64At(atProducerID) }
 
-// HasProducerID says whether an idempotent or transactional producer, or a coordinator on its behalf,
-// wrote the batch.
+// HasProducerID reports whether the batch belongs to an idempotent or transactional producer.
 func (b Batch) HasProducerID() bool { return b.ProducerID() > NoProducerID }
 
-// ProducerEpoch is -1 when there is no producer id.
+// ProducerEpoch returns the producer epoch, or -1.
 func (b Batch) ProducerEpoch() int16 { return int16(binary.BigEndian.Uint16(b[atProducerEpoch:])) }
 
-// BaseSequence is the sequence number of the first record, -1 when there is none (markers too).
+// BaseSequence returns the first sequence number, or -1 if there is none, as in markers.
 func (b Batch) BaseSequence() int32 { return b.int32At(atBaseSequence) }
 
-// LastSequence is the sequence number of the last record the batch was written with, -1 when there is none.
+// LastSequence returns the sequence number at LastOffset, or -1.
 func (b Batch) LastSequence() int32 {
 	if b.BaseSequence() == NoSequence {
 		return NoSequence
@@ -171,16 +167,16 @@ func (b Batch) LastSequence() int32 {
 	return IncrementSequence(b.BaseSequence(), b.LastOffsetDelta())
 }
 
-// Count is the number of records in the batch; 0 only in a batch that the cleaner emptied.
+// Count returns the number of records. It is 0 only in a batch emptied by compaction.
 func (b Batch) Count() int32 { return b.int32At(atCount) }
 
-// Payload is what follows the header: the records, or the compressed stream of them.
+// Payload returns the possibly compressed records that follow the header.
 func (b Batch) Payload() []byte { return b[HeaderSize:] }
 
-// OffsetOf is the absolute offset of one of the batch's records.
+// OffsetOf returns the absolute offset of a record of b.
 func (b Batch) OffsetOf(r *Record) int64 { return b.BaseOffset() + int64(r.OffsetDelta) }
 
-// TimestampOf is the timestamp in ms that one of the batch's records has for whoever reads it.
+// TimestampOf returns the effective timestamp (Unix ms) of a record of b.
 func (b Batch) TimestampOf(r *Record) int64 {
 	if b.TimestampType() == LogAppendTime {
 		return b.MaxTimestamp()
@@ -188,18 +184,18 @@ func (b Batch) TimestampOf(r *Record) int64 {
 	return b.BaseTimestamp() + r.TimestampDelta
 }
 
-// SetBaseOffset gives the batch its place in the log. The CRC does not cover it.
+// SetBaseOffset sets the base offset, which the CRC does not cover.
 func (b Batch) SetBaseOffset(offset int64) {
 	binary.BigEndian.PutUint64(b[atBaseOffset:], uint64(offset))
 }
 
-// SetPartitionLeaderEpoch says which leader appends the batch. The CRC does not cover it.
+// SetPartitionLeaderEpoch sets the leader epoch, which the CRC does not cover.
 func (b Batch) SetPartitionLeaderEpoch(epoch int32) {
 	binary.BigEndian.PutUint32(b[atLeaderEpoch:], uint32(epoch))
 }
 
-// SetMaxTimestamp sets timestamp type and largest timestamp, drops the unused attribute bits as Kafka does
-// whenever it writes attributes, and computes the CRC anew.
+// SetMaxTimestamp sets the timestamp type and max timestamp and recomputes the CRC. Like Kafka, it clears unused
+// attribute bits.
 func (b Batch) SetMaxTimestamp(t TimestampType, ts int64) {
 	attributes := b[atAttributes+1] & (knownAttributes &^ flagLogAppendTime)
 	if t == LogAppendTime {
@@ -214,14 +210,13 @@ func (b Batch) computeCRC() uint32 { return crc32.Checksum(b[atAttributes:], cas
 
 func (b Batch) updateCRC() { binary.BigEndian.PutUint32(b[atCRC:], b.computeCRC()) }
 
-// VerifyCRC answers a CorruptError when the batch is not exactly as long as it says, is not of format v2,
-// or has a checksum that does not match.
+// VerifyCRC returns a *CorruptError if the batch's length, magic or checksum is wrong.
 func (b Batch) VerifyCRC() error {
 	if len(b) < HeaderSize {
-		return corrupt("%d bytes are fewer than a header's %d", len(b), HeaderSize)
+		return corrupt("%d bytes is shorter than the %d-byte batch header", len(b), HeaderSize)
 	}
 	if b.Length() != len(b) {
-		return corrupt("header says %d bytes, there are %d", b.Length(), len(b))
+		return corrupt("length field is %d bytes, actual size is %d", b.Length(), len(b))
 	}
 	if b.Magic() != Magic {
 		return corrupt("magic %d", b.Magic())
@@ -235,7 +230,7 @@ func (b Batch) VerifyCRC() error {
 // Clone copies the batch.
 func (b Batch) Clone() Batch { return slices.Clone(b) }
 
-// IncrementSequence is the sequence number n after seq; 0 follows the largest int32. Both must be >= 0.
+// IncrementSequence returns seq + n, wrapping from math.MaxInt32 to 0. Both must be non-negative.
 func IncrementSequence(seq, n int32) int32 {
 	if seq > math.MaxInt32-n {
 		return n - (math.MaxInt32 - seq) - 1
@@ -243,7 +238,7 @@ func IncrementSequence(seq, n int32) int32 {
 	return seq + n
 }
 
-// DecrementSequence is the sequence number n before seq, wrapping likewise.
+// DecrementSequence returns seq - n, wrapping from 0 to math.MaxInt32.
 func DecrementSequence(seq, n int32) int32 {
 	if seq < n {
 		return math.MaxInt32 - (n - seq) + 1
@@ -251,7 +246,7 @@ func DecrementSequence(seq, n int32) int32 {
 	return seq - n
 }
 
-// header is what finishBatch writes.
+// header holds the header fields of a batch being built.
 type header struct {
 	baseOffset      int64
 	leaderEpoch     int32

@@ -6,24 +6,23 @@ import (
 	"slices"
 )
 
-// maxBuilderBytes bounds the records of a built batch, uncompressed, so that no codec's expansion can take
-// the batch beyond its 32-bit length.
+// maxBuilderBytes limits a built batch's uncompressed records, so that codec overhead cannot overflow its 32-bit
+// length.
 const maxBuilderBytes = 1 << 30
 
-// Producer is who writes a batch as an idempotent or transactional producer.
+// Producer holds the header fields of an idempotent or transactional producer.
 type Producer struct {
 	ID           int64
 	Epoch        int16
 	BaseSequence int32 // NoSequence in markers
 }
 
-// BuilderOptions say what the header of a batch is to hold. The zero value is a plain, uncompressed
-// CreateTime batch as a producer without idempotence sends it.
+// BuilderOptions specifies a batch header. The zero value is an uncompressed, non-idempotent CreateTime batch.
 type BuilderOptions struct {
 	Codec Codec
-	Level int // DefaultLevel, or the codec's own
+	Level int // DefaultLevel or a codec-specific level
 
-	// TimestampType LogAppendTime stamps the batch with LogAppendTime, in ms.
+	// If TimestampType is LogAppendTime, the LogAppendTime field (Unix ms) becomes the max timestamp.
 	TimestampType TimestampType
 	LogAppendTime int64
 
@@ -31,20 +30,19 @@ type BuilderOptions struct {
 	Transactional bool
 	Control       bool
 
-	// BaseOffset is 0 in what producers send. The leader epoch of a built batch is -1 until
-	// Batch.SetPartitionLeaderEpoch.
+	// BaseOffset must be 0 in a Produce request. The leader epoch of a built batch is -1.
 	BaseOffset int64
 
 	// DeleteHorizon, in ms, is set by the cleaner only.
 	DeleteHorizon *int64
 
-	// SizeHint is how many bytes to make room for at once.
+	// SizeHint is the number of payload bytes to preallocate.
 	SizeHint int
-	// Buffer, if it has the room that SizeHint asks for, is what the batch is made in.
+	// Buffer is used for the batch if it can hold the header and SizeHint.
 	Buffer []byte
 }
 
-// Builder makes one batch, record by record. The records are compressed as they come.
+// Builder builds one batch, compressing records as they are appended.
 type Builder struct {
 	opts    BuilderOptions
 	out     outBuf
@@ -99,8 +97,8 @@ func NewBuilder(opts BuilderOptions) *Builder {
 	return b
 }
 
-// Append adds a record at the offset after the last one, with a timestamp in ms. A nil key or value is null;
-// nothing is kept of the arguments. The error is ErrBatchFull, and then nothing was added.
+// Append copies a record into the batch at the next offset. timestamp is in Unix ms; a nil key or value is null. It
+// returns ErrBatchFull if the record does not fit.
 func (b *Builder) Append(timestamp int64, key, value []byte, headers []Header) error {
 	if b.h.lastOffsetDelta == math.MaxInt32 {
 		return ErrBatchFull
@@ -108,7 +106,7 @@ func (b *Builder) Append(timestamp int64, key, value []byte, headers []Header) e
 	return b.AppendAt(b.h.lastOffsetDelta+1, timestamp, key, value, headers)
 }
 
-// AppendAt adds a record at an offset of its own, which must be above all before it: the cleaner leaves gaps.
+// AppendAt is like Append with an explicit offset delta, to leave gaps. It panics unless deltas increase.
 func (b *Builder) AppendAt(offsetDelta int32, timestamp int64, key, value []byte, headers []Header) error {
 	if b.done || offsetDelta <= b.h.lastOffsetDelta {
 		panic(fmt.Sprintf("record: append at offset delta %d after %d, batch done: %t", offsetDelta, b.h.lastOffsetDelta, b.done))
@@ -130,7 +128,7 @@ func (b *Builder) AppendAt(offsetDelta int32, timestamp int64, key, value []byte
 		b.scratch = r.append(b.scratch[:0], body)
 		b.size += len(b.scratch)
 		if _, err := b.comp.Write(b.scratch); err != nil {
-			panic(fmt.Sprintf("record: %v compressor: %v", b.opts.Codec, err)) // it writes to memory
+			panic(fmt.Sprintf("record: %v compressor: %v", b.opts.Codec, err)) // writes to memory cannot fail
 		}
 	}
 	b.h.baseTimestamp = base
@@ -145,25 +143,25 @@ func (b *Builder) SetLastOffsetDelta(delta int32) {
 	b.h.lastOffsetDelta = max(b.h.lastOffsetDelta, delta)
 }
 
-// Count is the number of records so far.
+// Count returns the number of records appended.
 func (b *Builder) Count() int { return int(b.h.count) }
 
-// Size is what the batch would take now, in bytes; of a compressed batch, what it would take uncompressed.
+// Size returns the current uncompressed size in bytes, including the header.
 func (b *Builder) Size() int { return HeaderSize + b.size }
 
-// SizeWith is a bound of what Size would be after one more record.
+// SizeWith returns an upper bound on Size after appending the given record.
 func (b *Builder) SizeWith(key, value []byte, headers []Header) int {
 	return b.Size() + MaxRecordSize(key, value, headers)
 }
 
-// MaxRecordSize is a bound of what a record takes in an uncompressed batch, whatever its timestamp and offset.
+// MaxRecordSize returns an upper bound on a record's uncompressed size, for any timestamp and offset.
 func MaxRecordSize(key, value []byte, headers []Header) int {
 	r := Record{TimestampDelta: math.MinInt64, OffsetDelta: math.MaxInt32, Key: key, Value: value, Headers: headers}
 	return maxVarintLen + r.bodySize()
 }
 
-// Bytes ends the batch and returns it; Append must not be called after it. Without a record it is an empty
-// batch of one offset, or of those SetLastOffsetDelta said.
+// Bytes finishes and returns the batch; later appends panic. An empty batch covers one offset unless SetLastOffsetDelta
+// was called.
 func (b *Builder) Bytes() Batch {
 	if b.done {
 		return b.out.b
@@ -171,7 +169,7 @@ func (b *Builder) Bytes() Batch {
 	b.done = true
 	if b.comp != nil {
 		if err := b.comp.Close(); err != nil {
-			panic(fmt.Sprintf("record: %v compressor: %v", b.opts.Codec, err)) // it writes to memory
+			panic(fmt.Sprintf("record: %v compressor: %v", b.opts.Codec, err)) // writes to memory cannot fail
 		}
 		b.comp.release()
 		b.comp = nil
@@ -188,8 +186,8 @@ func (b *Builder) Bytes() Batch {
 	return finishBatch(b.out.b, &b.h)
 }
 
-// EmptyBatch is what the cleaner leaves of a batch whose records are all gone while its offsets or its
-// producer's state must be kept: the header with count 0, without codec, base timestamp and delete horizon.
+// EmptyBatch returns the header of b with no records, codec, base timestamp or delete horizon. Compaction uses it to
+// preserve offsets and producer state.
 func EmptyBatch(b Batch) Batch {
 	h := header{
 		baseOffset:      b.BaseOffset(),
@@ -205,7 +203,7 @@ func EmptyBatch(b Batch) Batch {
 	return finishBatch(make([]byte, HeaderSize), &h)
 }
 
-// bodySize is the size of the encoded record without its length.
+// bodySize returns the record's encoded size, excluding the length prefix.
 func (r *Record) bodySize() int {
 	n := 1 + sizeVarlong(r.TimestampDelta) + sizeVarint(r.OffsetDelta) + fieldSize(r.Key) + fieldSize(r.Value) +
 		sizeVarint(int32(len(r.Headers)))

@@ -2,7 +2,7 @@ package record
 
 import "fmt"
 
-// Codec is how the records of a batch are compressed; the values are those of the attributes' low bits.
+// Codec is a compression codec, numbered as in the batch attributes.
 type Codec int8
 
 const (
@@ -13,12 +13,12 @@ const (
 	Zstd   Codec = 4
 )
 
-// Known says whether the codec exists.
+// Known reports whether c is a valid codec.
 func (c Codec) Known() bool { return c >= None && c <= Zstd }
 
 var codecNames = [...]string{None: "uncompressed", Gzip: "gzip", Snappy: "snappy", LZ4: "lz4", Zstd: "zstd"}
 
-// String is the codec's name as compression.type has it.
+// String returns the codec's compression.type name.
 func (c Codec) String() string {
 	if !c.Known() {
 		return fmt.Sprintf("codec(%d)", int8(c))
@@ -26,8 +26,7 @@ func (c Codec) String() string {
 	return codecNames[c]
 }
 
-// ParseCodec reads a codec's name as compression.type has it; "none", which producers say for
-// "uncompressed", too. "producer" is no codec.
+// ParseCodec parses a compression.type name, or the producer setting "none". It returns false for "producer".
 func ParseCodec(name string) (Codec, bool) {
 	if name == "none" {
 		return None, true
@@ -43,8 +42,8 @@ func ParseCodec(name string) (Codec, bool) {
 // minZstdProduceVersion is the first version of Produce in which clients may send zstd.
 const minZstdProduceVersion = 7
 
-// CheckProduceVersion answers an UnsupportedCodecError when b's codec may not be sent in a Produce request
-// of this version. b may be what SplitProduce returned.
+// CheckProduceVersion returns an *UnsupportedCodecError if this Produce version does not allow b's codec (KIP-110). b
+// may be an unvalidated result of SplitProduce.
 func CheckProduceVersion(b Batch, version int16) error {
 	if b.Codec() == Zstd && version < minZstdProduceVersion {
 		return &UnsupportedCodecError{Codec: Zstd, Version: version}

@@ -10,9 +10,8 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
-// DefaultLevel is the compression level that means the codec's default. Other levels are those of
-// compression.gzip.level (1-9, or -1, the default), compression.lz4.level (1-17) and
-// compression.zstd.level (-131072-22); the libraries map them to the ones they have.
+// DefaultLevel selects the codec's default level. Other levels follow KIP-390 (gzip 1 to 9 or -1, lz4 1 to 17, zstd
+// -131072 to 22) and are mapped to the nearest level of the Go library.
 const DefaultLevel = 0
 
 const (
@@ -20,14 +19,14 @@ const (
 	defaultZstdLevel = 3
 )
 
-// compressor writes the compressed form of what is written to it; Close ends the stream.
+// compressor is a pooled compressing writer. Close ends the stream.
 type compressor interface {
 	io.WriteCloser
-	// release gives the compressor back, finished or not; it must not be used after it.
+	// release returns the compressor to its pool, whether or not it was closed.
 	release()
 }
 
-// newCompressor starts a stream into out, which must stay where it is. Writes fail with what out's fail with.
+// newCompressor returns a compressor that writes to out and propagates its errors.
 func newCompressor(c Codec, level int, out *outBuf) (compressor, error) {
 	switch c {
 	case Gzip:
@@ -62,7 +61,7 @@ var errOutputFull = errors.New("record: output is full")
 // outBuf collects a batch's bytes up to a limit.
 type outBuf struct {
 	b   []byte
-	max int // 0: none but what a batch can have
+	max int // 0 means math.MaxInt32
 }
 
 func (o *outBuf) Write(p []byte) (int, error) {
@@ -77,7 +76,7 @@ func (o *outBuf) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// chunk adds p to pending, calling flush, which empties it, whenever pending has size bytes.
+// chunk buffers p in pending and calls flush at every size bytes. flush must empty pending.
 func chunk(p []byte, pending *[]byte, size int, flush func() error) (int, error) {
 	written := 0
 	for len(p) > 0 {
@@ -114,7 +113,7 @@ func acquireGzipWriter(level int) *gzipWriter {
 	}
 	w, err := gzip.NewWriterLevel(nil, level)
 	if err != nil {
-		panic(fmt.Sprintf("gzip writer of level %d: %v", level, err)) // the level is one it has
+		panic(fmt.Sprintf("gzip writer of level %d: %v", level, err)) // level was validated above
 	}
 	return &gzipWriter{Writer: w, level: level}
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// ControlType is what a control record says, the second half of its key.
+// ControlType is the type field of a control record's key.
 type ControlType int16
 
 const (
@@ -20,7 +20,7 @@ const (
 
 var controlNames = [...]string{"ABORT", "COMMIT", "LEADER_CHANGE", "SNAPSHOT_HEADER", "SNAPSHOT_FOOTER", "KRAFT_VERSION", "KRAFT_VOTERS"}
 
-// Known says whether the type exists. Control records of other types are kept and skipped.
+// Known reports whether t is a defined type. Control records of unknown types are stored but ignored.
 func (t ControlType) Known() bool { return t >= Abort && t <= KRaftVoters }
 
 func (t ControlType) String() string {
@@ -30,19 +30,19 @@ func (t ControlType) String() string {
 	return controlNames[t]
 }
 
-// ControlRecord is one record of a control batch. Value is the body of its type, encoded by whoever owns it.
+// ControlRecord is a record of a control batch. The caller encodes Value.
 type ControlRecord struct {
 	Type  ControlType
 	Value []byte
 }
 
-// ControlKey is the key of a control record.
+// ControlKey returns the encoded key of a control record.
 func ControlKey(t ControlType) []byte {
 	return binary.BigEndian.AppendUint16([]byte{0, 0}, uint16(t))
 }
 
-// ParseControlKey reads the key of a control record. Keys of a later version than 0 are read as if of 0. The
-// type may be unknown. The error is an InvalidRecordError.
+// ParseControlKey decodes a control record key, treating later versions like version 0. The type may be unknown. A
+// malformed key returns *InvalidRecordError.
 func ParseControlKey(key []byte) (ControlType, error) {
 	if len(key) < 4 {
 		return 0, invalidBatch("control record key of %d bytes", len(key))
@@ -53,8 +53,8 @@ func ParseControlKey(key []byte) (ControlType, error) {
 	return ControlType(binary.BigEndian.Uint16(key[2:])), nil
 }
 
-// NewControlBatch makes a batch of control records (at least one) that belongs to no producer: what the
-// metadata log and its snapshots hold. Base offset and leader epoch are for the caller to set.
+// NewControlBatch builds a batch of one or more control records without a producer, for the metadata log and its
+// snapshots. The caller sets the base offset and leader epoch.
 func NewControlBatch(timestamp int64, records ...ControlRecord) Batch {
 	b := NewBuilder(BuilderOptions{Control: true})
 	for _, r := range records {
@@ -73,7 +73,7 @@ type EndTxnMarker struct {
 	CoordinatorEpoch int32
 }
 
-// Type is the marker's control record type.
+// Type returns Commit or Abort.
 func (m EndTxnMarker) Type() ControlType {
 	if m.Commit {
 		return Commit
@@ -81,7 +81,7 @@ func (m EndTxnMarker) Type() ControlType {
 	return Abort
 }
 
-// NewEndTxnBatch makes the batch that holds marker m, with a timestamp in ms.
+// NewEndTxnBatch builds the control batch for m. timestamp is in Unix ms.
 func NewEndTxnBatch(m EndTxnMarker, timestamp int64) Batch {
 	b := NewBuilder(BuilderOptions{
 		Control:       true,
@@ -90,14 +90,13 @@ func NewEndTxnBatch(m EndTxnMarker, timestamp int64) Batch {
 	})
 	value := binary.BigEndian.AppendUint32([]byte{0, 0}, uint32(m.CoordinatorEpoch))
 	if err := b.Append(timestamp, ControlKey(m.Type()), value, nil); err != nil {
-		panic(fmt.Sprintf("record: marker: %v", err)) // it has 16 bytes
+		panic(fmt.Sprintf("record: marker: %v", err)) // a marker always fits
 	}
 	return b.Bytes()
 }
 
-// ParseEndTxnMarker reads the marker in a control batch. ok is false when the batch holds none: it is not a
-// control batch, was emptied by the cleaner, or its record is of another type. The error is an
-// InvalidRecordError.
+// ParseEndTxnMarker decodes the marker in b. It returns false for a data batch, an empty batch or another control type,
+// and *InvalidRecordError for a malformed marker.
 func ParseEndTxnMarker(b Batch) (m EndTxnMarker, ok bool, err error) {
 	if !b.IsControl() || b.Count() == 0 {
 		return m, false, nil
@@ -129,5 +128,5 @@ func ParseEndTxnMarker(b Batch) (m EndTxnMarker, ok bool, err error) {
 	}, true, nil
 }
 
-// maxControlBytes bounds a control batch that somebody compressed, which nobody should.
+// maxControlBytes limits the decompressed size of a control batch. These are normally uncompressed.
 const maxControlBytes = 1 << 20

@@ -5,8 +5,8 @@ import (
 	"io"
 )
 
-// rebuild compresses the records of a validated batch with another codec, or not at all. Each record is
-// passed on as it is but for its deltas: they count from the first record's timestamp.
+// rebuild converts a validated batch to the target codec. Records are unchanged, except that timestamp deltas are
+// rebased on the first record.
 func rebuild(b Batch, info Info, target Codec, opts *ValidateOptions) (Info, error) {
 	w := walkers.Get().(*walker)
 	defer w.close()
@@ -43,8 +43,8 @@ func rebuild(b Batch, info Info, target Codec, opts *ValidateOptions) (Info, err
 	return info, nil
 }
 
-// copyRecords passes the records of b, which w.src stands at the start of, to out in another codec, and
-// sets h's base timestamp. The error is errOutputFull when out is.
+// copyRecords streams the records from w.src to out in the target codec and sets h.baseTimestamp. It returns
+// errOutputFull at out's limit.
 func (w *walker) copyRecords(b Batch, target Codec, level int, out *outBuf, h *header) error {
 	if target == None {
 		return w.copyInto(out, b, h)
@@ -63,7 +63,7 @@ func (w *walker) copyRecords(b Batch, target Codec, level int, out *outBuf, h *h
 func (w *walker) copyInto(to io.Writer, b Batch, h *header) error {
 	var head recordHead
 	var fixed []byte
-	shift := int64(0) // from the old base timestamp to the new
+	shift := int64(0) // new base timestamp minus the old one
 	for i := range b.Count() {
 		if reason := w.src.head(&head); reason != "" {
 			return w.src.malformed(i, reason)
@@ -82,7 +82,7 @@ func (w *walker) copyInto(to io.Writer, b Batch, h *header) error {
 			return err
 		}
 		if !whole {
-			return w.src.malformed(i, fmt.Sprintf("%s the second time", reasonOverrun))
+			return w.src.malformed(i, fmt.Sprintf("%s during recompression", reasonOverrun))
 		}
 	}
 	return nil

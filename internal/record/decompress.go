@@ -8,15 +8,15 @@ import (
 	"github.com/klauspost/compress/gzip"
 )
 
-// decompressor turns a payload back into record bytes. Read ends with io.EOF only if the stream was whole
-// and nothing followed it. How much comes out is for the reader to bound; a decompressor itself holds no
-// more than a window or a block of the output, and allocates none that the payload's size does not justify.
+// decompressor is a pooled decompressing reader. Read returns io.EOF only for a complete stream without trailing bytes.
+// It buffers at most one window or block, sized by what the payload can actually produce; the caller limits the total
+// output.
 type decompressor interface {
 	io.Reader
-	// reset starts over on payload. max is the most the reader is going to take: output that must be
-	// allocated in one piece is refused above it. Faults of the stream's head are answered by Read.
+	// reset starts reading payload. A single block larger than max bytes is rejected. Header errors are returned by
+	// Read.
 	reset(payload []byte, max int64)
-	// release gives the decompressor back; it must not be used after it.
+	// release returns the decompressor to its pool.
 	release()
 }
 
@@ -46,7 +46,7 @@ func (g *gzipReader) reset(payload []byte, _ int64) {
 	g.in.Reset(payload)
 	g.err = g.gz.Reset(&g.in)
 	if g.err == io.EOF {
-		g.err = io.ErrUnexpectedEOF // an empty payload is no stream
+		g.err = io.ErrUnexpectedEOF // an empty payload is not a valid stream
 	}
 }
 
@@ -62,8 +62,7 @@ func (g *gzipReader) release() {
 	gzipReaders.Put(g)
 }
 
-// blockReader serves the blocks that next decodes as a stream; embedded by the codecs that decode a block
-// at a time.
+// blockReader adapts a block decoder to a stream.
 type blockReader struct {
 	out []byte // decoded and not yet read
 	err error
@@ -81,7 +80,7 @@ func (r *blockReader) read(p []byte, next func() ([]byte, error)) (int, error) {
 	return n, nil
 }
 
-// grow is buf with length n, allocated anew only if it is too small.
+// grow returns buf with length n, reallocating if it is too small.
 func grow(buf []byte, n int) []byte {
 	if cap(buf) < n {
 		return make([]byte, n)

@@ -5,34 +5,32 @@ import (
 	"fmt"
 )
 
-// ErrShort says that the bytes end before the batch that starts in them does. It is not damage: the
-// rest may simply not have been read.
+// ErrShort reports a partial batch. It does not imply corruption: the rest may not have been read yet.
 var ErrShort = errors.New("record: bytes end inside a batch")
 
-// ErrBatchFull says that a Builder cannot take a record: the batch would outgrow what its 32-bit fields can
-// say, or the record alone has more headers than any reader takes (2^20).
+// ErrBatchFull is returned by Builder if a record would overflow the batch's 32-bit fields or has more than 2^20
+// headers.
 var ErrBatchFull = errors.New("record: batch is full")
 
-// CorruptError says that bytes are not a whole, undamaged batch (Kafka's CORRUPT_MESSAGE).
+// CorruptError reports a corrupt batch (CORRUPT_MESSAGE).
 type CorruptError struct {
 	Reason string
 }
 
 func (e *CorruptError) Error() string { return "corrupt batch: " + e.Reason }
 
-// RecordError names one refused record of a batch.
+// RecordError identifies a rejected record of a batch (KIP-467).
 type RecordError struct {
 	Index   int32 // position in the batch, from 0
 	Message string
 }
 
-// InvalidRecordError says that an undamaged batch breaks a rule of the format or of its topic
-// (Kafka's INVALID_RECORD).
+// InvalidRecordError reports an intact batch that violates the record format or a topic constraint (INVALID_RECORD).
 type InvalidRecordError struct {
-	Index   int32 // the record at fault, -1 when it is the batch as a whole
+	Index   int32 // index of the invalid record, or -1 for the whole batch
 	Reason  string
-	Records []RecordError // each refused record; at most MaxRecordErrors of them; nil when the batch as a whole is refused
-	Err     error         // the decompressor's own error, where there is one
+	Records []RecordError // up to MaxRecordErrors; nil for a batch-level error
+	Err     error         // decompression error, if any
 }
 
 func (e *InvalidRecordError) Error() string {
@@ -48,8 +46,8 @@ func (e *InvalidRecordError) Error() string {
 
 func (e *InvalidRecordError) Unwrap() error { return e.Err }
 
-// InvalidTimestampError says that at least one record's timestamp is not acceptable to the topic
-// (Kafka's INVALID_TIMESTAMP). Records also lists records that are refused for other reasons.
+// InvalidTimestampError reports at least one invalid timestamp (INVALID_TIMESTAMP). Records also lists records rejected
+// for other reasons.
 type InvalidTimestampError struct {
 	Records []RecordError // at most MaxRecordErrors
 }
@@ -61,11 +59,11 @@ func (e *InvalidTimestampError) Error() string {
 	return fmt.Sprintf("record %d of the batch: %s", e.Records[0].Index, e.Records[0].Message)
 }
 
-// TooLargeError says that a batch is larger than max.message.bytes (Kafka's MESSAGE_TOO_LARGE).
+// TooLargeError reports a batch larger than max.message.bytes (MESSAGE_TOO_LARGE).
 type TooLargeError struct {
-	Size int // bytes of the whole batch; when Rebuilt, what it had reached when building stopped
+	Size int // batch size in bytes; a lower bound if Rebuilt
 	Max  int
-	// Rebuilt says that it is the recompressed batch that is too large, not the one received.
+	// Rebuilt is set if the batch exceeded the limit only after recompression.
 	Rebuilt bool
 }
 
@@ -76,8 +74,7 @@ func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("batch of %d bytes exceeds max.message.bytes %d", e.Size, e.Max)
 }
 
-// UnsupportedCodecError says that a codec may not be used with the request's version (Kafka's
-// UNSUPPORTED_COMPRESSION_TYPE).
+// UnsupportedCodecError reports a codec that the request version does not allow (UNSUPPORTED_COMPRESSION_TYPE).
 type UnsupportedCodecError struct {
 	Codec   Codec
 	Version int16
@@ -87,7 +84,7 @@ func (e *UnsupportedCodecError) Error() string {
 	return fmt.Sprintf("codec %v is not allowed in a Produce request of version %d", e.Codec, e.Version)
 }
 
-// invalidBatch is the InvalidRecordError of a batch as a whole.
+// invalidBatch returns a batch-level *InvalidRecordError.
 func invalidBatch(format string, args ...any) error {
 	return &InvalidRecordError{Index: -1, Reason: fmt.Sprintf(format, args...)}
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// Header is one header of a record. Keys are UTF-8 by convention, which nobody checks.
+// Header is a record header (KIP-82). Keys are not validated as UTF-8.
 type Header struct {
 	Key   []byte
 	Value []byte // nil is null
@@ -34,9 +34,9 @@ func (r *Record) Clone() *Record {
 	return &c
 }
 
-// Limits bound what reading a batch may cost.
+// Limits bounds the cost of reading a batch.
 type Limits struct {
-	// MaxDecompressed is how many bytes of records may come out of a compressed batch; 0 means 2^31-1.
+	// MaxDecompressed is the maximum decompressed size in bytes. 0 means 2^31-1.
 	MaxDecompressed int64
 }
 
@@ -44,9 +44,8 @@ type Limits struct {
 // to such a topic could otherwise make a node allocate 2 GiB on every start.
 var InternalLimits = Limits{MaxDecompressed: 32 << 20}
 
-// RecordIterator walks the records of a batch, decompressing as it goes. It checks the structure of every
-// record, and at the end that the batch held exactly its count; what it has returned until it finds a fault
-// is right. It does not check the CRC, nor the order of offsets.
+// RecordIterator decompresses and iterates over a batch's records. It validates each record's structure and the record
+// count, but not the CRC or offset order.
 type RecordIterator struct {
 	src   source
 	rec   Record
@@ -58,8 +57,7 @@ type RecordIterator struct {
 
 var iterators = sync.Pool{New: func() any { return new(RecordIterator) }}
 
-// NewRecordIterator starts a walk over b, which must not change until Close. The iterator is reused
-// after Close.
+// NewRecordIterator returns a pooled iterator. The caller must Close it, and not modify b until then.
 func NewRecordIterator(b Batch, limits Limits) *RecordIterator {
 	it := iterators.Get().(*RecordIterator)
 	it.count, it.index, it.err, it.done = b.Count(), 0, nil, false
@@ -68,14 +66,14 @@ func NewRecordIterator(b Batch, limits Limits) *RecordIterator {
 		return it
 	}
 	if it.count == 0 && len(b.Payload()) == 0 {
-		it.done = true // emptied by the cleaner, whatever the codec says
+		it.done = true // emptied by compaction; the codec is irrelevant
 		return it
 	}
 	it.err = it.src.open(b, limits.MaxDecompressed)
 	return it
 }
 
-// Next moves to the next record; false at the end and after a fault.
+// Next advances to the next record. It returns false at the end or on error.
 func (it *RecordIterator) Next() bool {
 	if it.err != nil || it.done {
 		return false
@@ -96,13 +94,13 @@ func (it *RecordIterator) Next() bool {
 	return true
 }
 
-// Record is the record Next moved to. It and all it points to are valid until the next call of Next or Close.
+// Record returns the current record. It and its slices are valid until Next or Close.
 func (it *RecordIterator) Record() *Record { return &it.rec }
 
-// Err is the InvalidRecordError that ended the walk, or nil.
+// Err returns the *InvalidRecordError that stopped the iteration, or nil.
 func (it *RecordIterator) Err() error { return it.err }
 
-// Close ends the walk; the iterator and its last record must not be used after it.
+// Close releases the iterator and invalidates its last record.
 func (it *RecordIterator) Close() {
 	it.src.close()
 	headers := it.rec.Headers[:0]
@@ -115,7 +113,7 @@ func (it *RecordIterator) Close() {
 	iterators.Put(it)
 }
 
-// read parses the next record, whole, from the window.
+// read parses the next record and returns the reason if it is malformed.
 func (it *RecordIterator) read() string {
 	length, reason := it.src.length()
 	if reason != "" {
@@ -177,7 +175,7 @@ func (r *Record) parse(b []byte) string {
 	return ""
 }
 
-// field reads a length and as many bytes; a negative length is null.
+// field reads a length-prefixed field. A negative length means null.
 func field(b []byte) (f, rest []byte, ok bool) {
 	v, n := varint(b)
 	if n == 0 {
@@ -193,8 +191,7 @@ func field(b []byte) (f, rest []byte, ok bool) {
 	return b[:v:v], b[v:], true
 }
 
-// Records walks the records of b, as RecordIterator does; each record is valid until the next. A fault
-// comes last, with a nil record.
+// Records yields the records of b, each valid until the next. An error is yielded last, with a nil record.
 func (b Batch) Records(limits Limits) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		it := NewRecordIterator(b, limits)

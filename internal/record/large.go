@@ -6,24 +6,23 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Most batches are decompressed through buffers that stay in a pool. A batch may ask for much more: a bare
-// snappy block of 1 MB holds up to 20 MB, and a zstd frame may ask for a window of 128 MB. Such batches take
-// turns, so that many at once need no more memory than a few: decompression is bound by the cores anyway.
+// Most batches decompress through small pooled buffers. But a 1 MB raw snappy block can expand to 20 MB, and a zstd
+// frame can require a 128 MB window. A semaphore bounds the total memory of such batches. This costs little throughput,
+// since decompression is CPU-bound.
 const (
-	// largeOutput is the size in bytes above which a block or window takes turns: that of Kafka's default
-	// zstd level and of everything smaller does not.
+	// largeOutput is the block or window size in bytes above which a permit is needed. Kafka's default zstd level needs
+	// none.
 	largeOutput = zstdWrittenWindow
-	// largeTotal is what those at work may hold together, in bytes; a larger one works alone.
+	// largeTotal is the semaphore's capacity in bytes. A larger request runs alone.
 	largeTotal = 32 << 20
 )
 
 var largeTurns = semaphore.NewWeighted(largeTotal)
 
-// largeTurn is what a decompressor holds of largeTurns. The zero largeTurn holds nothing.
+// memoryPermit is a decompressor's share of largeMemory. The zero value holds nothing.
 type largeTurn struct{ held int64 }
 
-// take waits until a block or window of size bytes may be allocated. What was held is given back first:
-// whoever waits holds nothing, so that no two can wait for each other.
+// acquire blocks until size bytes may be allocated. It releases the current share first, to avoid deadlock.
 func (t *largeTurn) take(size uint64) {
 	if size <= largeOutput || size <= uint64(t.held) {
 		return

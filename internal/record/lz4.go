@@ -10,9 +10,9 @@ import (
 	"github.com/pierrec/lz4/v4"
 )
 
-// The LZ4 frame is read and written here and only blocks are left to the library: Kafka's own reader
-// refuses linked blocks, other versions and reserved bits, and reads one frame, so that nothing else may be
-// stored; and what is written has to be the frame it writes.
+// LZ4 framing is implemented here, and only blocks use the library. Kafka's reader accepts a single frame and rejects
+// linked blocks, other versions and reserved bits. The broker must reject those too, and write the same frames as
+// Kafka.
 
 const (
 	lz4Magic       = 0x184d2204
@@ -27,12 +27,12 @@ const (
 	lz4Version1            = 0x40
 
 	lz4WrittenFlags     = lz4Version1 | lz4FlagIndependent
-	lz4WrittenBlock     = 0x40 // 64 KiB, as the descriptor has it
+	lz4WrittenBlock     = 0x40 // descriptor value for 64 KiB
 	lz4WrittenBlockSize = 64 << 10
 
-	// lz4MaxRatio is above what a byte of a block can become.
+	// lz4MaxRatio is an upper bound on a block's compression ratio.
 	lz4MaxRatio = 255
-	// lz4UsualRatio is above what most do.
+	// lz4UsualRatio is the ratio assumed for the first buffer.
 	lz4UsualRatio = 4
 )
 
@@ -42,7 +42,7 @@ type lz4Reader struct {
 	blockReader
 	in    []byte
 	flags byte
-	block int // largest block
+	block int // maximum block size
 	buf   []byte
 }
 
@@ -115,8 +115,8 @@ func (r *lz4Reader) next() ([]byte, error) {
 	if word&lz4BlockStored != 0 {
 		return block, nil
 	}
-	// A block does not say what it becomes. Other people's frames allow 4 MiB for a batch of a few KiB: room for all that would
-	// cost more than the block.
+	// Blocks do not store their decompressed size, and some clients declare a 4 MiB maximum for tiny batches. Start
+	// with a small buffer and grow it on failure.
 	most := min(r.block, size*lz4MaxRatio+64)
 	for room := max(size*lz4UsualRatio, lz4WrittenBlockSize); ; room *= 4 {
 		r.buf = grow(r.buf, min(room, most))
@@ -130,8 +130,7 @@ func (r *lz4Reader) next() ([]byte, error) {
 	}
 }
 
-// trailer reads what follows the end mark: the content's checksum, which Kafka does not verify either, and
-// then nothing.
+// trailer skips the content checksum, which Kafka does not verify either, and rejects trailing bytes.
 func (r *lz4Reader) trailer() error {
 	if r.flags&lz4FlagContentChecksum != 0 {
 		if _, err := r.uint32(); err != nil {
@@ -166,7 +165,7 @@ type lz4Writer struct {
 	in    []byte // pending input, less than a block
 	block []byte
 	fast  lz4.Compressor
-	high  *lz4.CompressorHC // nil until a level asks for it: its tables are large
+	high  *lz4.CompressorHC // allocated on demand: its tables are large
 	slow  bool
 }
 
@@ -174,7 +173,7 @@ var lz4Writers = sync.Pool{New: func() any { return new(lz4Writer) }}
 
 func (w *lz4Writer) reset(out *outBuf, level int) error {
 	w.out, w.in = out, w.in[:0]
-	// Kafka's level 9, its default, is the fast compressor; every other is the high one.
+	// As in Kafka, the default level 9 uses the fast compressor and all other levels use LZ4 HC.
 	w.slow = level != DefaultLevel && level != defaultLZ4Level
 	if w.slow {
 		if w.high == nil {

@@ -10,15 +10,14 @@ import (
 	"github.com/klauspost/compress/snappy"
 )
 
-// Two forms of snappy are on the wire: the stream of snappy-java (a header, then chunks of a length and one
-// block each), which is what is written, and one bare block, which many clients send. The header's first
-// eight bytes tell them apart.
+// Clients send snappy either in snappy-java's stream format (a header, then length-prefixed blocks) or as one raw
+// block. The first eight bytes distinguish them. This package writes the stream format.
 
 const (
 	snappyMagic      = "\x82SNAPPY\x00"
 	snappyHeaderSize = 16
 	snappyVersion    = 1
-	snappyChunk      = 32 << 10 // input bytes of a written chunk
+	snappyChunk      = 32 << 10 // uncompressed bytes per written chunk
 )
 
 var errSnappy = errors.New("snappy: corrupt block")
@@ -27,7 +26,7 @@ type snappyReader struct {
 	blockReader
 	in     []byte
 	framed bool
-	done   bool // the bare block has been decoded
+	done   bool // the raw block has been decoded
 	max    int64
 	buf    []byte
 	turn   largeTurn
@@ -43,7 +42,7 @@ func (r *snappyReader) reset(payload []byte, max int64) {
 	}
 }
 
-// header passes over the stream header that r.in starts with.
+// header validates and skips a stream header.
 func (r *snappyReader) header() error {
 	if len(r.in) < snappyHeaderSize || string(r.in[:len(snappyMagic)]) != snappyMagic {
 		return errors.New("snappy: corrupt stream header")
@@ -71,7 +70,7 @@ func (r *snappyReader) next() ([]byte, error) {
 	if len(r.in) < 4 {
 		return nil, io.ErrUnexpectedEOF
 	}
-	if string(r.in[:4]) == snappyMagic[:4] { // streams may follow one another
+	if string(r.in[:4]) == snappyMagic[:4] { // concatenated streams
 		return nil, r.header()
 	}
 	size := int32(binary.BigEndian.Uint32(r.in))
@@ -105,9 +104,8 @@ func (r *snappyReader) release() {
 	snappyReaders.Put(r)
 }
 
-// checkSnappy walks the elements of a block without decoding them and answers the size of the output, which
-// is therefore known to be true before it is allocated. It also refuses what the library's decoder lets
-// pass and other decoders do not (offset 0, which there repeats the last one).
+// checkSnappy validates a block without decoding it and returns its output size, which is then safe to allocate. It
+// also rejects copy offset 0, which the Go library accepts as an extension but other decoders do not.
 func checkSnappy(b []byte) (int, error) {
 	size, n := binary.Uvarint(b)
 	if n <= 0 || size > 1<<32-1 {
@@ -120,7 +118,7 @@ func checkSnappy(b []byte) (int, error) {
 		b = b[1:]
 		length := uint64(tag>>2) + 1
 		var offset uint64
-		extra := 0 // bytes of the element after the tag, a literal's content aside
+		extra := 0 // operand bytes after the tag
 		switch tag & 3 {
 		case 0:
 			if length > 60 {

@@ -7,16 +7,15 @@ import (
 )
 
 const (
-	// windowSize is what a compressed batch is decompressed through; larger records make the window grow
-	// only when their keys and values are asked for.
+	// windowSize is the initial decompression buffer size. It grows only when a larger record must be read whole.
 	windowSize = 32 << 10
 	// maxPooledWindow is the largest window that is kept for the next batch.
 	maxPooledWindow = 1 << 20
 
 	defaultMaxDecompressed = math.MaxInt32
 
-	// maxHeaders is how many headers a record may have. One takes two bytes in the batch and many more in
-	// memory, so that a small compressed batch could ask for more than there is.
+	// maxHeaders limits the headers per record. A header takes two bytes encoded but many more decoded, so a small
+	// compressed batch could otherwise exhaust memory.
 	maxHeaders = 1 << 20
 )
 
@@ -25,19 +24,19 @@ var (
 	errNoProgress  = errors.New("decompressor makes no progress")
 )
 
-// source is the bytes of a batch's records: the payload itself, or a window that moves over its
-// decompressed stream. It never holds more of the stream than was asked for, and stops at a limit.
+// source reads a batch's record bytes, either directly from the payload or through a sliding window over the
+// size-limited decompressed stream.
 type source struct {
 	buf      []byte // unread bytes are buf[r:w]
 	r, w     int
-	stream   decompressor // nil: buf[r:w] is all there is
+	stream   decompressor // nil for an uncompressed batch
 	window   []byte       // kept for the next stream
-	produced int64        // bytes that came from the stream
-	limit    int64        // of produced
-	err      error        // why the stream ended: io.EOF, or its failure
+	produced int64        // decompressed bytes so far
+	limit    int64        // maximum for produced
+	err      error        // io.EOF or a decompression error
 }
 
-// open starts over on b. After an error, and when done, close must be called.
+// open starts reading b. The caller must call close, even after an error.
 func (s *source) open(b Batch, maxDecompressed int64) error {
 	if maxDecompressed <= 0 {
 		maxDecompressed = defaultMaxDecompressed
@@ -60,7 +59,7 @@ func (s *source) open(b Batch, maxDecompressed int64) error {
 	return nil
 }
 
-// close gives back what open took and lets go of the batch.
+// close releases the decompressor and the reference to the batch.
 func (s *source) close() {
 	if s.stream != nil {
 		s.stream.release()
@@ -111,14 +110,14 @@ func (s *source) fill() bool {
 	return false
 }
 
-// peek is the window with n bytes in it, or with all there are if they are fewer.
+// peek returns the unread bytes: at least n, unless the input ends first.
 func (s *source) peek(n int) []byte {
 	for s.w-s.r < n && s.fill() {
 	}
 	return s.buf[s.r:s.w]
 }
 
-// remaining is the largest number of bytes that can still come.
+// remaining returns an upper bound on the unread bytes.
 func (s *source) remaining() int64 {
 	n := int64(s.w - s.r)
 	if s.stream != nil && s.err == nil {
@@ -127,7 +126,7 @@ func (s *source) remaining() int64 {
 	return n
 }
 
-// skip passes over n bytes; false if there are fewer.
+// skip discards n bytes and returns false if the input ends first.
 func (s *source) skip(n int) bool {
 	for n > s.w-s.r {
 		n -= s.w - s.r
@@ -140,7 +139,7 @@ func (s *source) skip(n int) bool {
 	return true
 }
 
-// copyTo passes n bytes on to w; false if there are fewer.
+// copyTo copies n bytes to w and returns false if the input ends first.
 func (s *source) copyTo(w io.Writer, n int) (bool, error) {
 	for n > 0 {
 		if s.r == s.w && !s.fill() {
@@ -156,12 +155,12 @@ func (s *source) copyTo(w io.Writer, n int) (bool, error) {
 	return true, nil
 }
 
-// end says whether all bytes have been read, to the stream's own end.
+// end reports whether the input has been consumed and ended cleanly.
 func (s *source) end() bool {
 	return len(s.peek(1)) == 0 && (s.stream == nil || s.err == io.EOF)
 }
 
-// malformed is the error of record index, with the stream's own failure if that is what cut it.
+// malformed returns the error for the record at index. A decompression error takes precedence over reason.
 func (s *source) malformed(index int32, reason string) error {
 	e := &InvalidRecordError{Index: index, Reason: reason}
 	if s.err != nil && s.err != io.EOF {
@@ -179,9 +178,9 @@ type recordHead struct {
 	left           int // bytes of the body that follow the fixed part
 }
 
-// Reasons for refusing a record, as the client is told them.
+// Error messages returned to the client for malformed records.
 const (
-	reasonFewer       = "the batch holds fewer records than it says"
+	reasonFewer       = "the batch has fewer records than its record count"
 	reasonMore        = "bytes follow the last record"
 	reasonLength      = "record length is malformed"
 	reasonOverrun     = "record is longer than the bytes left"
@@ -194,7 +193,7 @@ const (
 	reasonManyHeaders = "record has too many headers"
 )
 
-// length reads the length of the next record. A non-empty answer is the reason why not.
+// length reads the next record's length, or returns the reason why it is malformed.
 func (s *source) length() (int, string) {
 	b := s.peek(maxVarintLen)
 	if len(b) == 0 {
@@ -224,7 +223,7 @@ func (s *source) head(h *recordHead) string {
 	if len(b) == 0 {
 		return reasonFixed
 	}
-	at := 1 // attributes, which mean nothing
+	at := 1 // skip the unused attributes
 	ts, n := varlong(b[at:])
 	if n == 0 {
 		return reasonFixed
@@ -240,8 +239,8 @@ func (s *source) head(h *recordHead) string {
 	return ""
 }
 
-// quick passes over the next record in one go when the window has all of it, which is nearly always so, and fills h but for
-// left. Whenever something is missing or wrong it takes nothing: head and skipBody find out what.
+// quick is the fast path for a valid record that is entirely in the window. It consumes the record and fills h, except
+// h.left. Otherwise it consumes nothing, and the caller falls back to head and skipBody.
 func (s *source) quick(h *recordHead) (nullKey, ok bool) {
 	b := s.buf[s.r:s.w]
 	length, at := tinyVarint(b)
@@ -253,7 +252,7 @@ func (s *source) quick(h *recordHead) (nullKey, ok bool) {
 	}
 	end := at + int(length)
 	b, h.size = b[:end], int(length)
-	at++ // attributes, which mean nothing
+	at++ // skip the unused attributes
 	n := 0
 	if t, tiny := tinyVarint(b[at:]); tiny > 0 {
 		h.timestampDelta, n = int64(t), tiny
@@ -323,7 +322,7 @@ func (s *source) varintWithin(left *int) (int32, bool) {
 	return v, n > 0
 }
 
-// skipField passes over a length and as many bytes; null is a negative length.
+// skipField skips a length-prefixed field. A negative length means null.
 func (s *source) skipField(left *int) (null, ok bool) {
 	n, ok := s.varintWithin(left)
 	if !ok {
@@ -339,7 +338,7 @@ func (s *source) skipField(left *int) (null, ok bool) {
 	return false, true
 }
 
-// skipBody passes over the rest of a record after its head, checking its structure.
+// skipBody skips and validates the rest of a record after its head.
 func (s *source) skipBody(left int) (nullKey bool, reason string) {
 	nullKey, ok := s.skipField(&left)
 	if !ok {

@@ -8,13 +8,11 @@ import (
 // minBatchLength is the batch length of a batch without records.
 const minBatchLength = HeaderSize - LogOverhead
 
-// minRecordSize is the least size field that Kafka's walk over record bytes lets pass: the smallest record
-// of the oldest format.
+// minRecordSize is the smallest size field that Kafka accepts: that of an empty v0 message.
 const minRecordSize = 14
 
-// Peek says how many bytes the batch at the start of buf has, without looking at more than its length and
-// magic. When buf is shorter than that the error is ErrShort, and total is 0 only if not even length and
-// magic are there. A length no batch can have and a foreign magic are a CorruptError.
+// Peek returns the size of the batch at the start of buf, checking only its length and magic; invalid ones return
+// *CorruptError. For a partial batch it returns ErrShort, with the size if buf reaches the magic byte and 0 otherwise.
 func Peek(buf []byte) (total int, err error) {
 	if len(buf) < headerUpToMagic {
 		return 0, ErrShort
@@ -33,9 +31,8 @@ func Peek(buf []byte) (total int, err error) {
 	return total, nil
 }
 
-// Batches walks the whole batches in buf, in order. Bytes at the end that are not a whole batch end the
-// walk without an error (a fetch is cut where the limit falls); damage ends it with a CorruptError.
-// CRCs and records are not looked at. The batches share buf's memory.
+// Batches yields the batches in buf, which they alias. A trailing partial batch, as in a Fetch response, is ignored. An
+// invalid length or magic yields a *CorruptError. CRCs and records are not checked.
 func Batches(buf []byte) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		for len(buf) > 0 {
@@ -55,13 +52,11 @@ func Batches(buf []byte) iter.Seq2[Batch, error] {
 	}
 }
 
-// SplitProduce finds the one batch that the record bytes of a Produce request for one partition must hold.
-// A size or magic that no format has is a CorruptError; null or empty bytes, a batch that is cut short,
-// an older format, and a second whole batch are an InvalidRecordError. Bytes after the batch that announce
-// more than they hold are dropped, as Kafka does.
+// SplitProduce returns the single batch in a partition's Produce data. An impossible size or magic returns
+// *CorruptError. Empty data, a truncated batch, an older format or a second batch returns *InvalidRecordError. As in
+// Kafka, a trailing partial batch is ignored.
 //
-// The batch shares records' memory. Only its length and magic have been checked: it may be shorter than
-// HeaderSize (though Codec works), and ValidateForAppend comes next.
+// The result aliases records and may be shorter than HeaderSize. Only Codec is safe to call before ValidateForAppend.
 func SplitProduce(records []byte) (Batch, error) {
 	if len(records) == 0 {
 		return nil, invalidBatch("no records")
@@ -71,7 +66,7 @@ func SplitProduce(records []byte) (Batch, error) {
 		return nil, err
 	}
 	if total == 0 {
-		return nil, invalidBatch("the batch is cut short")
+		return nil, invalidBatch("the batch is truncated")
 	}
 	if magic != Magic {
 		return nil, invalidBatch("record format v%d is not supported, only v2", magic)
@@ -86,7 +81,7 @@ func SplitProduce(records []byte) (Batch, error) {
 	return Batch(records[:total:total]), nil
 }
 
-// nextProduced is Kafka's step from batch to batch over bytes of any format; 0 when buf ends first.
+// nextProduced returns the size and magic of the next batch of any format, or size 0 if it is incomplete.
 func nextProduced(buf []byte) (total int, magic int8, err error) {
 	if len(buf) < LogOverhead {
 		return 0, 0, nil

@@ -6,55 +6,53 @@ import (
 	"sync"
 )
 
-// MaxRecordErrors is how many refused records of one batch are listed; a compressed batch may hold many
-// millions.
+// MaxRecordErrors limits the record errors reported per batch, since a compressed batch may hold millions.
 const MaxRecordErrors = 1000
 
-// Origin says who wrote a batch that is to be appended.
+// Origin is the source of a batch to be appended.
 type Origin int8
 
 const (
-	// FromClient batches are held to every rule.
+	// FromClient batches get full validation.
 	FromClient Origin = iota
-	// FromCoordinator batches are the broker's own: control and plain records of coordinators and the
-	// metadata log, which need not begin at offset 0, nor carry sequence numbers.
+	// FromCoordinator batches come from coordinators or the metadata log. They may be control batches, have a nonzero
+	// base offset, or lack sequence numbers.
 	FromCoordinator
 )
 
-// ValidateOptions are the rules a topic has, and the circumstances of one append.
+// ValidateOptions holds the topic settings and request details for ValidateForAppend.
 type ValidateOptions struct {
 	Origin Origin
-	// ProduceVersion is the version of the Produce request, where there is one: zstd is refused below 7.
-	// 0 checks nothing (a server that has called CheckProduceVersion).
+	// ProduceVersion is the Produce request version; zstd requires 7. 0 skips the check.
 	ProduceVersion int16
 
-	Now             int64         // ms
+	Now             int64         // Unix ms
 	TimestampType   TimestampType // message.timestamp.type
 	BeforeMaxMs     int64         // message.timestamp.before.max.ms
 	AfterMaxMs      int64         // message.timestamp.after.max.ms
 	MaxMessageBytes int           // max.message.bytes; negative: no limit
 	Compact         bool          // cleanup.policy has compact: every record needs a key
-	MaxDecompressed int64         // bytes of records out of a compressed batch; 0 means 2^31-1
+	MaxDecompressed int64         // maximum decompressed batch size; 0 means 2^31-1
 
 	// MaxRecordBytes is max.decompressed.message.bytes: the largest record in a compressed batch. 0 means no limit.
 	MaxRecordBytes int
 
-	// Convert says that compression.type is not "producer"; Codec and Level are then what it names.
+	// Convert is set if compression.type is not "producer". Codec and Level are then the target.
 	Convert bool
 	Codec   Codec
 	Level   int
 }
 
-// Info describes a batch that may be appended.
+// Info describes a validated batch.
 type Info struct {
-	// Batch is what to append: the batch that was validated, corrected in place, or a new one.
+	// Batch is the batch to append: the input, updated in place, or a recompressed copy.
 	Batch   Batch
-	Rebuilt bool // Batch is new: it was compressed with another codec
+	Rebuilt bool // Batch was converted to another codec
 
 	Count           int32
 	LastOffsetDelta int32
-	// MaxTimestamp is the largest timestamp, -1 if no record has one, and
-	// OffsetDeltaOfMaxTimestamp says which record is the first to have it, -1 if none.
+	// MaxTimestamp is the max record timestamp and OffsetDeltaOfMaxTimestamp the first record with it. Both are -1 if
+	// no record has a timestamp.
 	MaxTimestamp              int64
 	OffsetDeltaOfMaxTimestamp int32
 }
@@ -70,18 +68,17 @@ const (
 type walker struct {
 	src    source
 	errors []RecordError
-	// badTime says that one of errors is about a timestamp.
+	// badTime is set if errors includes an invalid timestamp.
 	badTime bool
 }
 
 var walkers = sync.Pool{New: func() any { return new(walker) }}
 
-// ValidateForAppend holds a batch to the rules for appending, in Kafka's order, and prepares it. The
-// batch's bytes are corrected where they lie (attributes, largest timestamp, CRC) unless it has to be
-// compressed anew; they are unchanged when there is an error. Base offset and leader epoch are left to the
-// caller. An uncompressed batch costs no allocation.
+// ValidateForAppend validates a batch, checking in the same order as Kafka. On success it recompresses the batch if
+// required, or updates its attributes, max timestamp and CRC in place. On error b is unchanged. The caller sets the
+// base offset and leader epoch. Validating an uncompressed batch does not allocate.
 //
-// Errors: UnsupportedCodecError, InvalidRecordError, TooLargeError, CorruptError, InvalidTimestampError.
+// It returns *UnsupportedCodecError, *InvalidRecordError, *TooLargeError, *CorruptError or *InvalidTimestampError.
 func ValidateForAppend(b Batch, opts ValidateOptions) (Info, error) {
 	if err := checkHeader(b, &opts); err != nil {
 		return Info{}, err
@@ -106,11 +103,11 @@ func ValidateForAppend(b Batch, opts ValidateOptions) (Info, error) {
 	return info, nil
 }
 
-// checkHeader is all that can be said without looking at the records.
+// checkHeader runs the checks that do not need to parse records.
 func checkHeader(b Batch, opts *ValidateOptions) error {
 	client := opts.Origin == FromClient
 	if len(b) < atLastOffsetDelta {
-		return corrupt("%d bytes are fewer than a header's %d", len(b), HeaderSize)
+		return corrupt("%d bytes is shorter than the %d-byte batch header", len(b), HeaderSize)
 	}
 	if opts.ProduceVersion > 0 {
 		if err := CheckProduceVersion(b, opts.ProduceVersion); err != nil {
@@ -147,8 +144,7 @@ func checkHeader(b Batch, opts *ValidateOptions) error {
 	return nil
 }
 
-// validate walks the records once, decompressing as it goes, and looks at no more of each than its structure,
-// its deltas and whether it has a key.
+// validate checks each record's structure, offset delta, timestamp and key presence in one streaming pass.
 func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 	info := Info{
 		Count:                     b.Count(),
@@ -165,7 +161,7 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 		}
 	}
 	base := b.BaseTimestamp()
-	stamped := b.TimestampType() == LogAppendTime // the whole batch has one timestamp, and not from its records
+	stamped := b.TimestampType() == LogAppendTime // record timestamps do not apply
 	stampedOK := stamped && opts.TimestampType == CreateTime && b.MaxTimestamp() != NoTimestamp
 	stampedMessage := messageType
 	if stampedOK {
@@ -194,7 +190,7 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 			return info, src.malformed(i, reason)
 		}
 		if head.offsetDelta != i && !mutantDeltasUnchecked {
-			return info, src.malformed(i, "offset deltas do not count from 0")
+			return info, src.malformed(i, "offset deltas are not consecutive from 0")
 		}
 		ts := base + head.timestampDelta
 		switch {
@@ -220,7 +216,7 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 	return info, w.refusal()
 }
 
-// timestampOK says whether a record may be created at ts, in ms. No time at all is fine.
+// timestampOK reports whether a CreateTime timestamp is absent or within the topic's limits.
 func (o *ValidateOptions) timestampOK(ts int64) bool {
 	if ts == NoTimestamp {
 		return true
@@ -235,7 +231,7 @@ func (w *walker) refuse(index int32, message string, time bool) {
 	}
 }
 
-// refusal is the error of a batch with refused records; nil if there is none.
+// rejection returns the error for the rejected records, or nil if there are none.
 func (w *walker) refusal() error {
 	if len(w.errors) == 0 {
 		return nil

@@ -9,16 +9,15 @@ const (
 	maxVarlongLen = 10
 )
 
-// varint reads a 32-bit varint from the start of b and returns how many bytes it took; 0 means that b
-// ends inside it, or that it is malformed.
+// varint decodes a 32-bit varint and returns it with its length. The length is 0 if it is truncated or malformed.
 func varint(b []byte) (int32, int) {
-	if len(b) > 0 && b[0] < 0x80 { // nearly every length and delta
+	if len(b) > 0 && b[0] < 0x80 { // fast path for one byte
 		return int32(b[0]>>1) ^ -int32(b[0]&1), 1
 	}
 	return longVarint(b)
 }
 
-// tinyVarint reads a varint of one byte; 0 bytes when it is none. Unlike varint it is small enough to be inlined.
+// tinyVarint decodes a one-byte varint and returns length 0 for any other. Unlike varint, it can be inlined.
 func tinyVarint(b []byte) (int32, int) {
 	if len(b) > 0 && b[0] < 0x80 {
 		return int32(b[0]>>1) ^ -int32(b[0]&1), 1
@@ -26,9 +25,9 @@ func tinyVarint(b []byte) (int32, int) {
 	return 0, 0
 }
 
-// longVarint is varint where one byte is not all.
+// longVarint is the multi-byte path of varint.
 func longVarint(b []byte) (int32, int) {
-	if len(b) > 1 && b[0] >= 0x80 && b[1] < 0x80 { // the length of a record of some hundred bytes
+	if len(b) > 1 && b[0] >= 0x80 && b[1] < 0x80 { // fast path for two bytes, typical of record lengths
 		u := uint32(b[0]&0x7f) | uint32(b[1])<<7
 		return int32(u>>1) ^ -int32(u&1), 2
 	}

@@ -13,16 +13,15 @@ import (
 
 const (
 	zstdMagic         = 0xfd2fb528
-	zstdSkippable     = 0x184d2a50 // and the 15 after it
+	zstdSkippable     = 0x184d2a50 // first of 16 skippable frame magics
 	zstdSkippableMask = 0xfffffff0
 	zstdMaxBlock      = 128 << 10
 
-	// zstdMaxWindow is the largest window read, as in other people's decoders by default; it is what level
-	// 22 asks for.
+	// zstdMaxWindow is the largest accepted window: libzstd's default limit, and the window of level 22.
 	zstdMaxWindow = 128 << 20
-	// zstdMaxPooledWindow is the largest window after which a decoder is kept. Levels up to 19 stay below it.
+	// zstdMaxPooledWindow is the largest window of a decoder that is returned to the pool. It covers levels up to 19.
 	zstdMaxPooledWindow = 8 << 20
-	// zstdWrittenWindow is the window of Kafka's default level: a reader needs no more memory than with Kafka.
+	// zstdWrittenWindow matches Kafka's default level, so that consumers need no extra memory.
 	zstdWrittenWindow = 2 << 20
 )
 
@@ -31,16 +30,16 @@ var (
 	errZstdDictionary = errors.New("zstd: dictionaries are not supported")
 )
 
-// zstdFrame is what the blocks of a frame say without decoding them.
+// zstdFrame holds the information in a frame's headers.
 type zstdFrame struct {
-	size     int    // bytes of the frame
-	windowAt int    // where the window descriptor is, 0 if there is none
-	window   uint64 // what the frame asks a reader to keep
-	bound    uint64 // it decompresses to no more than that
+	size     int    // compressed size in bytes
+	windowAt int    // position of the window descriptor, or 0
+	window   uint64 // declared window size
+	bound    uint64 // upper bound on the decompressed size
 }
 
-// scanZstd measures the frame that b starts with. The library allocates a frame's window before it decodes
-// anything, so that a few bytes could ask for 128 MiB; the bound says what the frame can make use of.
+// scanZstd parses the frame and block headers at the start of b. The library allocates the declared window up front, so
+// a tiny frame could cost 128 MiB; the computed bound lets the caller shrink the window.
 func scanZstd(b []byte) (f zstdFrame, err error) {
 	if len(b) < 5 {
 		return f, io.ErrUnexpectedEOF
@@ -132,10 +131,10 @@ func littleEndian(b []byte) (v uint64) {
 // zstdReader decodes frame by frame.
 type zstdReader struct {
 	dec   *zstd.Decoder
-	in    []byte // frames not yet begun
+	in    []byte // unread frames
 	frame patchedReader
 	open  bool // dec is inside a frame
-	large bool // dec has held a window too large to keep
+	large bool // dec is too large to pool
 	turn  largeTurn
 	err   error
 }
@@ -203,7 +202,7 @@ func (r *zstdReader) next() error {
 	}
 	r.frame = patchedReader{b: r.in[:f.size], patchAt: -1}
 	if f.windowAt > 0 && f.bound < f.window {
-		// The smallest window that holds all there can be reads the same and costs less.
+		// Shrink the window to the maximum output size. The result is identical and needs less memory.
 		exponent := max(bits.Len64(max(f.bound, 1)-1), 10)
 		f.window = min(f.window, 1<<exponent)
 		if f.window == 1<<exponent {
@@ -228,7 +227,7 @@ func (r *zstdReader) release() {
 	zstdReaders.Put(r)
 }
 
-// patchedReader reads bytes that belong to someone else with one of them replaced.
+// patchedReader reads b with one byte replaced, without modifying b.
 type patchedReader struct {
 	b       []byte
 	at      int

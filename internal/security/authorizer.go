@@ -2,7 +2,7 @@ package security
 
 import "net"
 
-// Operation is what is asked for, with Kafka's numbers (as ACLs store them).
+// Operation is an ACL operation, numbered as in Kafka.
 type Operation int8
 
 // Kafka's operations.
@@ -36,7 +36,7 @@ func (o Operation) String() string {
 	return "UNKNOWN"
 }
 
-// ResourceType is the kind of thing an operation is asked for on, with Kafka's numbers.
+// ResourceType is an ACL resource type, numbered as in Kafka.
 type ResourceType int8
 
 // Kafka's resource types.
@@ -61,16 +61,16 @@ func (t ResourceType) String() string {
 	return "UNKNOWN"
 }
 
-// Resource is one thing that operations are allowed or denied on.
+// Resource is the target of an authorization check.
 type Resource struct {
 	Type ResourceType
 	Name string
 }
 
-// TheCluster is the only resource of type Cluster, under Kafka's name for it.
+// TheCluster is the singleton Cluster resource.
 var TheCluster = Resource{Type: Cluster, Name: "kafka-cluster"}
 
-// RequestContext says on whose behalf, from where and for which API a question is asked.
+// RequestContext describes the request being authorized.
 type RequestContext struct {
 	Principal  Principal
 	ClientAddr net.IP
@@ -80,13 +80,12 @@ type RequestContext struct {
 	ClientID   string
 }
 
-// Authorizer answers whether an operation is allowed. It is asked on every API, by many goroutines
-// at once, and must not block.
+// Authorizer decides whether an operation is allowed. Every API handler calls it, concurrently, so it must not block.
 type Authorizer interface {
 	Authorize(ctx RequestContext, op Operation, resource Resource) bool
 }
 
-// AllowAll allows everything: a node without an authorizer configured.
+// AllowAll is the Authorizer used when none is configured.
 type AllowAll struct{}
 
 // Authorize implements Authorizer.

@@ -1,7 +1,8 @@
-// Package security says who a client is and what it may do.
+// Package security defines principals and the [Authorizer] interface that API handlers call. Operation and resource
+// numbers match Kafka's ACL encoding. The package has no mutable state.
 package security
 
-// Principal is who a connection speaks for, as Kafka writes it: "User:alice".
+// Principal is a client's identity, such as "User:alice".
 type Principal struct {
 	Type string
 	Name string

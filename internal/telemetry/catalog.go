@@ -1,29 +1,29 @@
 package telemetry
 
-// Kind is what a metric's value may do.
+// Kind is a Prometheus metric type.
 type Kind string
 
-// The kinds of metric.
+// Metric types.
 const (
-	Counter   Kind = "counter" // only rises, from 0 at start
+	Counter   Kind = "counter" // monotonic; starts at 0
 	Gauge     Kind = "gauge"
 	Histogram Kind = "histogram"
 )
 
-// Metric describes one family of samples. Its name holds the unit, as in stele_request_seconds_total.
+// Metric describes a metric family. Its name includes the unit, as in stele_request_seconds_total.
 type Metric struct {
 	Name string
 	Help string
 	Kind Kind
-	// Kafka is the MBean of Apache Kafka that tells the same, in the words of its documentation; "" when there is none.
+	// Kafka names the equivalent Apache Kafka MBean, or is empty.
 	Kafka string
 }
 
-// Catalog lists the metrics of one room, for the reference page. The zero value is ready. It is filled by
-// package variables and not changed later.
+// Catalog lists one package's metrics, for the reference documentation. The zero value is ready. It must be filled
+// during package initialization.
 type Catalog struct{ metrics []Metric }
 
-// Metrics are all metrics of the catalog, in the order they were added.
+// Metrics returns the metrics in the order they were added.
 func (c *Catalog) Metrics() []Metric { return c.metrics }
 
 // Counter adds a counter.

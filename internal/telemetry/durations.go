@@ -14,14 +14,14 @@ var bounds = [...]time.Duration{
 	time.Second, 5 * time.Second, 30 * time.Second,
 }
 
-// Durations counts durations in buckets from 0.1 ms to 30 s. The zero value is ready; safe for concurrent use, and
-// takes no memory when it observes.
+// Durations is a latency histogram with buckets from 0.1 ms to 30 s. The zero value is ready. It is safe for concurrent
+// use.
 type Durations struct {
-	buckets [len(bounds) + 1]atomic.Uint64 // the last one has no bound
+	buckets [len(bounds) + 1]atomic.Uint64 // the last bucket is +Inf
 	nanos   atomic.Int64
 }
 
-// Observe counts one.
+// Observe records a duration without allocating.
 func (d *Durations) Observe(took time.Duration) {
 	i := 0
 	for i < len(bounds) && took > bounds[i] {
@@ -31,7 +31,7 @@ func (d *Durations) Observe(took time.Duration) {
 	d.nanos.Add(int64(took))
 }
 
-// Count is how many were observed, and Sum how long they took together.
+// Count returns the number of observations.
 func (d *Durations) Count() (n uint64) {
 	for i := range d.buckets {
 		n += d.buckets[i].Load()
@@ -39,10 +39,10 @@ func (d *Durations) Count() (n uint64) {
 	return n
 }
 
-// Sum is how long the observed took together.
+// Sum returns the total of all observations.
 func (d *Durations) Sum() time.Duration { return time.Duration(d.nanos.Load()) }
 
-// upTo are the counts at or below each bound, in seconds, and of all.
+// cumulative returns the cumulative counts by upper bound in seconds, and the total count.
 func (d *Durations) upTo() (buckets map[float64]uint64, all uint64) {
 	buckets = make(map[float64]uint64, len(bounds))
 	for i := range d.buckets {

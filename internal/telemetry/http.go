@@ -20,8 +20,8 @@ type Endpoint struct {
 	serving  sync.WaitGroup
 }
 
-// Handler answers /metrics (Prometheus's text), /livez (200 while the process lives), /readyz (200 when
-// every condition holds, else 503 with a line for each that does not) and /debug/pprof; further pages may be added.
+// Handler returns a mux that serves /metrics (Prometheus text format), /livez (always 200), /readyz (200, or 503
+// listing the unmet conditions) and /debug/pprof.
 func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metrics.Handler())
@@ -43,25 +43,24 @@ func Handler(metrics *Registry, ready *Readiness) *http.ServeMux {
 	return mux
 }
 
-// Start listens on address and serves h. The error names the address and what to do.
+// Start listens on address and serves h until Stop.
 func Start(listen func(network, address string) (net.Listener, error), address string, h http.Handler) (*Endpoint, error) {
 	l, err := listen("tcp", address)
 	if err != nil {
-		return nil, fmt.Errorf("cannot serve metrics and health on %s (http.listen; give it another address): %w", address, err)
+		return nil, fmt.Errorf("cannot serve metrics and health on %s (set http.listen to another address): %w", address, err)
 	}
 	e := &Endpoint{listener: l, server: &http.Server{Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute}}
 	e.serving.Go(func() {
-		// Serve ends only when Stop closes the listener, or when accepting fails for good; then the
-		// endpoint is gone and the node's own work goes on.
+		// Serve returns after Stop or a permanent accept error. The node keeps running without the endpoint.
 		_ = e.server.Serve(l)
 	})
 	return e, nil
 }
 
-// Addr is the address that the endpoint is bound to.
+// Addr returns the bound address.
 func (e *Endpoint) Addr() net.Addr { return e.listener.Addr() }
 
-// Stop lets answers under way finish until ctx ends, then cuts them off.
+// Stop waits for in-flight requests until ctx is done, then closes their connections.
 func (e *Endpoint) Stop(ctx context.Context) error {
 	err := e.server.Shutdown(ctx)
 	if err != nil {

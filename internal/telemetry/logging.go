@@ -1,5 +1,8 @@
-// Package telemetry is how a node shows what it is doing: its log, its metrics, whether it is ready, and the
-// HTTP endpoint for all of these. What is worth telling is decided by the packages that know.
+// Package telemetry provides a node's logger, metrics registry, readiness state and HTTP endpoint. Other packages
+// define and own their metrics.
+//
+// Start with [Registry] and [Handler]. Collectors run with no lock of this package held. Callbacks passed to
+// [Readiness.Explain] run under the Readiness mutex.
 package telemetry
 
 import (

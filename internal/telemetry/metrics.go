@@ -11,10 +11,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Sink takes the samples of one look at the metrics. Labels are name and value by turns.
+// Sink receives the samples of one scrape. Labels are passed as alternating names and values.
 type Sink struct{ out chan<- prometheus.Metric }
 
-// Value takes the value of a counter or gauge.
+// Value emits a counter or gauge sample.
 func (s Sink) Value(m Metric, value float64, labels ...string) {
 	kind := prometheus.GaugeValue
 	if m.Kind == Counter {
@@ -24,7 +24,7 @@ func (s Sink) Value(m Metric, value float64, labels ...string) {
 	s.put(prometheus.NewConstMetric(desc, kind, value, values...))
 }
 
-// Durations takes a histogram.
+// Durations emits a histogram.
 func (s Sink) Durations(m Metric, d *Durations, labels ...string) {
 	buckets, all := d.upTo()
 	desc, values := describe(m, labels)
@@ -47,9 +47,8 @@ func describe(m Metric, labels []string) (desc *prometheus.Desc, values []string
 	return prometheus.NewDesc(m.Name, m.Help, names, nil), values
 }
 
-// Registry gathers metrics from those who keep the numbers: each registers a function that is called when
-// someone looks, and reads them then. So the rooms that count link no metrics library. Safe for
-// concurrent use.
+// Registry calls registered collectors at each scrape, so that other packages need not use the Prometheus API. It is
+// safe for concurrent use.
 type Registry struct {
 	prometheus *prometheus.Registry
 
@@ -57,7 +56,7 @@ type Registry struct {
 	collect []func(Sink)
 }
 
-// NewRegistry returns a registry that knows the numbers of the Go runtime and of the process.
+// NewRegistry returns a registry with the Go runtime and process collectors.
 func NewRegistry() *Registry {
 	r := &Registry{prometheus: prometheus.NewRegistry()}
 	r.prometheus.MustRegister(
@@ -66,14 +65,14 @@ func NewRegistry() *Registry {
 	return r
 }
 
-// NewSubset returns a registry of nothing but what is registered with it.
+// NewSubset returns a registry without the default collectors.
 func NewSubset() *Registry {
 	r := &Registry{prometheus: prometheus.NewRegistry()}
 	r.prometheus.MustRegister(gathered{r})
 	return r
 }
 
-// Register adds a collector. It may be called at any time, from any goroutine, and must not block.
+// Register adds a collector. The collector may be called concurrently and must not block.
 func (r *Registry) Register(collect func(Sink)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,13 +84,13 @@ func (r *Registry) Handler() http.Handler {
 	return promhttp.HandlerFor(r.prometheus, promhttp.HandlerOpts{})
 }
 
-// gathered shows what the registered functions emit.
+// gathered adapts the registered functions to prometheus.Collector.
 type gathered struct{ r *Registry }
 
-// Describe describes nothing: which families there are is known when they are emitted.
+// Describe sends nothing, which makes this an unchecked collector.
 func (g gathered) Describe(chan<- *prometheus.Desc) {}
 
-// Collect asks every registered function.
+// Collect calls every registered function.
 func (g gathered) Collect(out chan<- prometheus.Metric) {
 	g.r.mu.Lock()
 	collect := slices.Clone(g.r.collect)

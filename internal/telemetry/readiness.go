@@ -5,11 +5,11 @@ import (
 	"sync"
 )
 
-// Readiness is the set of conditions that must hold before a node is ready. Each is not met until someone
-// says so, and may be lost again. Safe for concurrent use.
+// Readiness tracks the conditions for a node to be ready. Each starts unmet and may change either way. It is safe for
+// concurrent use.
 type Readiness struct {
 	mu      sync.Mutex
-	reasons map[string]string // by condition; "" is met
+	reasons map[string]string // why each condition is unmet; "" if met
 	explain map[string]func() string
 }
 
@@ -22,10 +22,10 @@ func NewReadiness(conditions ...string) *Readiness {
 	return r
 }
 
-// Met says that a condition holds.
+// Met marks a condition as met.
 func (r *Readiness) Met(condition string) { r.set(condition, "") }
 
-// NotMet says that a condition does not hold, and why.
+// NotMet marks a condition as unmet for the given reason.
 func (r *Readiness) NotMet(condition, reason string) {
 	if reason == "" {
 		reason = "is not met"
@@ -39,7 +39,8 @@ func (r *Readiness) set(condition, reason string) {
 	r.reasons[condition] = reason
 }
 
-// Explain has how say, each time that somebody asks, why a condition does not hold; nil: what NotMet said.
+// Explain sets a callback that computes the reason whenever an unmet condition is reported. It must not call r. nil
+// restores the reason given to NotMet.
 func (r *Readiness) Explain(condition string, how func() string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -50,7 +51,7 @@ func (r *Readiness) Explain(condition string, how func() string) {
 	r.explain[condition] = how
 }
 
-// Missing returns a line for each condition that does not hold, in order of names: none when ready.
+// Missing returns a sorted line for each unmet condition. It is empty if the node is ready.
 func (r *Readiness) Missing() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

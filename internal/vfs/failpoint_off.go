@@ -2,6 +2,5 @@
 
 package vfs
 
-// Failpoint marks a place where a kill test may end the process. Without the build tag failpoints it does
-// nothing and costs nothing.
+// Failpoint marks a crash injection point. It is a no-op without the build tag failpoints.
 func Failpoint(string) {}

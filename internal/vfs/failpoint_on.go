@@ -12,7 +12,7 @@ import (
 
 type failpoint struct {
 	name string
-	at   int64  // which hit kills, from 1
+	at   int64  // 1-based number of the fatal hit
 	file string // hits count once this file exists; "" counts all
 }
 
@@ -31,9 +31,8 @@ func parseFailpoint(v string) failpoint {
 	return failpoint{name: name, at: n, file: file}
 }
 
-// Failpoint kills this process, as kill -9 would, at the n-th hit of the point that the environment variable
-// STELE_FAILPOINT=name[:n][@file] names. With a file, hits count once that file exists: so a point that start-up
-// passes too can be aimed at in mid-work.
+// Failpoint sends SIGKILL to this process at the n-th hit of the point selected by STELE_FAILPOINT=name[:n][@file]. If
+// file is given, hits count only once it exists, which lets a test skip startup.
 func Failpoint(name string) {
 	if chosen.name == "" || name != chosen.name {
 		return
@@ -47,5 +46,5 @@ func Failpoint(name string) {
 		return
 	}
 	_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
-	select {} // the signal is on its way: not one instruction more
+	select {} // block until the signal arrives
 }

@@ -15,7 +15,7 @@ import (
 // OpKind is a kind of file operation that a Fault can make fail.
 type OpKind int
 
-// The kinds of operation. OpAny matches all those that change something (not OpRead, OpStat, OpReadDir).
+// Operation kinds. OpAny matches all except OpOpen, OpRead, OpStat and OpReadDir.
 const (
 	OpAny OpKind = iota
 	OpOpen
@@ -44,28 +44,28 @@ func (k OpKind) changes() bool {
 // Rule makes matching operations fail.
 type Rule struct {
 	Kind OpKind
-	// Name, when set, must be a part of the file's name (of either name, for renames).
+	// Name, if set, must be a substring of the path (of either path, for a rename).
 	Name string
-	// Skip lets that many matching operations pass first.
+	// Skip is the number of matching operations that succeed first.
 	Skip int
-	// Count is how many then fail; 0 means one, negative means all from there on.
+	// Count is the number of failures. 0 means one; negative means unlimited.
 	Count int
-	// Err is what they return; nil means "no space left on device".
+	// Err is the injected error. nil means ENOSPC.
 	Err error
-	// Short is how many bytes a failing write puts down first.
+	// Short is the number of bytes that a failing write still writes.
 	Short int
 	// Panic makes the operation panic instead of returning an error.
 	Panic bool
-	// Before, when set, is called before the matching operation instead of failing it: a place to stand still.
+	// Before, if set, is called before the operation instead of failing it. Tests use it to block.
 	Before func()
 }
 
-// Operation is one operation on a file system, before it is done.
+// Operation describes a file system operation that is about to run.
 type Operation struct {
 	Kind OpKind
-	// Name is the file's, or the directory's; To is the new name of a rename.
+	// Name is the path. To is the target of a rename.
 	Name, To string
-	// Bytes is how many a write would put down.
+	// Bytes is the length of a write.
 	Bytes int
 }
 
@@ -76,13 +76,13 @@ func (o Operation) String() string {
 	return fmt.Sprintf("%s %s", o.Kind, o.Name)
 }
 
-// Failure is how an operation ends that is not to be done, or, a write, to be done in part.
+// Failure is an error injected by a Watch callback.
 type Failure struct {
 	Err   error
-	Short int // how many bytes a write puts down all the same
+	Short int // bytes that a failing write still writes
 }
 
-// Fault is a file system that fails on purpose. Rules may be added and cleared at any time, from any goroutine.
+// Fault wraps an FS and injects failures. Rules may be changed concurrently with operations.
 type Fault struct {
 	inner FS
 	watch func(Operation) *Failure
@@ -91,7 +91,7 @@ type Fault struct {
 	trace []string
 	keep  bool
 	count int
-	usage map[string][2]int64 // by directory, in place of inner's
+	usage map[string][2]int64 // Usage overrides by directory
 }
 
 type faultRule struct {
@@ -108,15 +108,15 @@ func NewFault(inner FS, rules ...Rule) *Fault {
 	return f
 }
 
-// Add puts one more rule in force.
+// Add adds a rule.
 func (f *Fault) Add(r Rule) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.rules = append(f.rules, &faultRule{Rule: r})
 }
 
-// Watch has fn see every operation, also those that change nothing, before rules do; what it returns ends the operation,
-// unless that is nil. It must be called before the file system is used; fn is called on any goroutine that uses it.
+// Watch installs fn, which is called before the rules for every operation, including reads, on the operation's
+// goroutine. A non-nil result fails the operation. Call Watch before using the file system.
 func (f *Fault) Watch(fn func(Operation) *Failure) { f.watch = fn }
 
 // Clear drops all rules.
@@ -126,31 +126,31 @@ func (f *Fault) Clear() {
 	f.rules = nil
 }
 
-// Trace starts to keep a line for every operation that changes something; Operations returns them.
+// Trace starts recording mutating operations and resets Changes.
 func (f *Fault) Trace() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.keep, f.trace, f.count = true, nil, 0
 }
 
-// Operations are the lines kept since Trace, in order: kind and name.
+// Operations returns the kind and path of each operation recorded since Trace.
 func (f *Fault) Operations() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return append([]string(nil), f.trace...)
 }
 
-// Changes counts the operations since Trace, or since the beginning, that change something.
+// Changes returns the number of mutating operations since Trace or creation.
 func (f *Fault) Changes() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.count
 }
 
-// errPanicAfterWrite tells a write to put down its Short bytes, and then to panic.
+// errPanicAfterWrite makes a write panic after writing Short bytes.
 var errPanicAfterWrite = errors.New("injected panic")
 
-// check says whether the operation is to fail, and after how many bytes.
+// check returns the error to inject, if any, and the length of the partial write.
 func (f *Fault) check(kind OpKind, names ...string) (short int, err error) {
 	return f.checkBytes(kind, 0, names...)
 }
@@ -294,7 +294,7 @@ func (f *Fault) SyncDir(name string) error {
 	return f.inner.SyncDir(name)
 }
 
-// SetModTime never fails on purpose: nothing but retention of records without timestamps depends on it.
+// SetModTime implements FS. No failures are injected, since only retention without timestamps depends on it.
 func (f *Fault) SetModTime(name string, t time.Time) error { return f.inner.SetModTime(name, t) }
 
 // Lock implements FS.
@@ -314,7 +314,7 @@ func (f *Fault) Usage(dir string) (total, usable int64, err error) {
 	return f.inner.Usage(dir)
 }
 
-// SetUsage makes Usage of a directory answer so.
+// SetUsage overrides the result of Usage for dir.
 func (f *Fault) SetUsage(dir string, total, usable int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -373,5 +373,5 @@ func (f *faultFile) Size() (int64, error) {
 	return f.File.Size()
 }
 
-// OSFile lends nothing: a read that goes around this wrapper could not be made to fail.
+// OSFile returns false, so that reads cannot bypass fault injection.
 func (f *faultFile) OSFile() (*os.File, bool) { return nil, false }

@@ -13,8 +13,7 @@ import (
 	"time"
 )
 
-// Mem is a file system in memory that knows which of its bytes and names a loss of power would spare.
-// CrashClone makes the image that a machine would find afterwards.
+// Mem is an in-memory FS that tracks which data and directory entries are synced. CrashClone simulates a crash.
 type Mem struct {
 	mu    sync.Mutex // guards the tree, the locks and the clock
 	root  *memNode
@@ -22,16 +21,16 @@ type Mem struct {
 	now   func() time.Time
 }
 
-// memNode is a file or a directory. It lives on while handles or durable names refer to it.
+// memNode is an inode. It outlives its name while open handles or durable entries refer to it.
 type memNode struct {
 	dir bool
 
-	// a directory, guarded by Mem.mu
+	// Directory state, guarded by Mem.mu.
 	entries map[string]*memNode
 	durable map[string]*memNode
 	changes []dirChange // since the last SyncDir, in order
 
-	// a file
+	// File state, guarded by mu.
 	mu      sync.RWMutex
 	data    []byte
 	modTime time.Time
@@ -41,18 +40,18 @@ type memNode struct {
 // dirChange is one atomic change of a directory: a creation, a removal, or a rename within it.
 type dirChange []struct {
 	name string
-	node *memNode // nil: the name is gone
+	node *memNode // nil removes the entry
 }
 
-// undoWrite takes one unsynced write or truncation back.
+// undoWrite is the undo record of an unsynced write or truncation.
 type undoWrite struct {
 	off     int64
-	old     []byte // what the write overwrote, or the truncation cut off
+	old     []byte // overwritten or truncated bytes
 	oldSize int64
 	written int // bytes written at off; 0 for a truncation
 }
 
-// NewMem makes an empty file system.
+// NewMem returns an empty file system.
 func NewMem() *Mem {
 	return &Mem{root: newMemDir(), locks: map[string]bool{}, now: time.Now}
 }
@@ -501,19 +500,19 @@ func (f *memFile) Close() error {
 func (f *memFile) Name() string             { return f.name }
 func (f *memFile) OSFile() (*os.File, bool) { return nil, false }
 
-// Loss says what a crash does to bytes and names that were not synced.
+// Loss selects which unsynced changes a simulated crash discards.
 type Loss int
 
-// The kinds of loss.
+// Crash models.
 const (
-	LoseNothing  Loss = iota // a killed process: the kernel still has everything
-	LoseUnsynced             // the worst loss of power: only what was synced is there
-	LoseSome                 // per file and directory some of the unsynced operations, the last one perhaps torn
-	LoseAny                  // as LoseSome, but of a directory's changes any may be there, whatever came before them
+	LoseNothing  Loss = iota // process kill: the page cache survives
+	LoseUnsynced             // power loss: only synced changes survive
+	LoseSome                 // a prefix of each file's and directory's changes survives, maybe torn
+	LoseAny                  // like LoseSome, but any subset of directory changes survives
 )
 
-// CrashClone makes the file system that is found after a crash at this instant. m itself is unchanged and may be
-// in use. With LoseSome the same seed and the same history give the same image.
+// CrashClone returns the file system as it would be after a crash now. m is unchanged and may be in use. The result is
+// deterministic for a given seed and history.
 func (m *Mem) CrashClone(loss Loss, seed uint64) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -603,8 +602,7 @@ func (c *crash) content(n *memNode) []byte {
 	return data
 }
 
-// tear damages the last write that reached the disk, as disks do: a part of it is missing, or the size is there
-// and the bytes are not.
+// tear may simulate a torn append, by dropping or zeroing the end of the last surviving write.
 func (c *crash) tear(data []byte, u undoWrite) []byte {
 	end := u.off + int64(u.written)
 	if u.written == 0 || u.oldSize > u.off || int64(len(data)) != end {

@@ -13,7 +13,7 @@ import (
 
 type osFS struct{}
 
-// OS is the operating system's file system.
+// OS returns the operating system's file system.
 func OS() FS { return osFS{} }
 
 func (osFS) OpenFile(name string, flag int, perm os.FileMode) (File, error) {
@@ -59,8 +59,8 @@ func (osFS) Usage(dir string) (total, usable int64, err error) {
 	return int64(st.Blocks) * int64(st.Bsize), int64(st.Bavail) * int64(st.Bsize), nil
 }
 
-// heldLocks are the locks of this process. The kernel's record locks belong to processes: it would grant the
-// same one twice to two brokers in one process, and drop both when either closes the file.
+// heldLocks tracks this process's file locks. POSIX locks are per process, so two brokers in one process would both get
+// the lock, and either would release it by closing the file.
 var heldLocks = struct {
 	sync.Mutex
 	names map[string]bool

@@ -1,6 +1,8 @@
-// Package vfs is the narrow seam between Stele and its disks: the few file operations the log needs, an
-// implementation on the operating system, one in memory that can lose what was not synced, and one that fails
-// on purpose.
+// Package vfs abstracts the file operations that storage code needs. [OS] is the real file system, [Mem] simulates
+// power loss, and [Fault] injects errors.
+//
+// Start with [FS], which defines the durability guarantees. All implementations are safe for concurrent use. Mem.mu is
+// acquired before a file's mutex; Fault calls its hooks with no lock held.
 package vfs
 
 import (
@@ -11,14 +13,14 @@ import (
 	"time"
 )
 
-// ErrLocked says that another process, or another part of this one, holds the lock of a file.
+// ErrLocked is returned by Lock if the file is already locked, by this or another process.
 var ErrLocked = errors.New("file is locked by another process")
 
-// FS is a file system. All methods may be called concurrently. Errors satisfy errors.Is with fs.ErrNotExist and
-// its siblings; a full disk satisfies errors.Is(err, syscall.ENOSPC).
+// FS is a file system, safe for concurrent use. Errors match fs.ErrNotExist and related errors, or syscall.ENOSPC for a
+// full disk.
 //
-// What survives a loss of power: the bytes of a file after its Sync returned nil, and the names in a directory
-// (creations, renames, removals) after SyncDir on that directory returned nil. Nothing else is promised.
+// File data survives power loss only after Sync, and creations, renames and removals only after SyncDir on their
+// directory.
 type FS interface {
 	// OpenFile opens name with the os.O_* flags. O_APPEND is not supported: all writes carry their position.
 	OpenFile(name string, flag int, perm os.FileMode) (File, error)
@@ -26,7 +28,7 @@ type FS interface {
 	ReadDir(name string) ([]os.DirEntry, error)
 	// Stat describes a file or directory.
 	Stat(name string) (os.FileInfo, error)
-	// Rename replaces to by from, atomically as seen by other processes and by a crash.
+	// Rename atomically replaces to with from, also with respect to a crash.
 	Rename(from, to string) error
 	// Remove deletes a file or an empty directory. Open handles stay usable.
 	Remove(name string) error
@@ -36,18 +38,17 @@ type FS interface {
 	MkdirAll(name string, perm os.FileMode) error
 	// SyncDir makes the names in directory name durable.
 	SyncDir(name string) error
-	// Lock takes the whole-file advisory lock of name, creating the file if needed. It does not wait: held
-	// elsewhere is ErrLocked. Closing the result lets go; the file stays.
+	// Lock acquires an advisory lock on name, creating the file if needed, or returns ErrLocked without waiting.
+	// Closing the result releases the lock and keeps the file.
 	Lock(name string) (io.Closer, error)
-	// SetModTime sets the modification time of a file; it survives a loss of power when it happens to.
+	// SetModTime sets a file's modification time. The change is not guaranteed to be durable.
 	SetModTime(name string, t time.Time) error
-	// Usage says how many bytes the volume that holds dir has, and how many of them this process may still use.
+	// Usage returns the size of the volume containing dir and the space available to this process, in bytes.
 	Usage(dir string) (total, usable int64, err error)
 }
 
-// File is an open file. ReadAt may be called concurrently with everything else; the other methods belong to one
-// writer at a time. Writes go to a stated position; a short write returns an error, and the bytes beyond what it
-// reports are in an unknown state.
+// File is an open file. ReadAt is safe for concurrent use; other methods need a single writer. After a short write,
+// which returns an error, the rest of the range is undefined.
 type File interface {
 	io.ReaderAt
 	io.WriterAt
@@ -55,14 +56,13 @@ type File interface {
 	Truncate(size int64) error
 	// Sync makes the content and the size durable.
 	Sync() error
-	// Size is the present size in bytes.
+	// Size returns the current size in bytes.
 	Size() (int64, error)
-	// Close ends the use of this handle. It syncs nothing.
+	// Close closes the file without syncing it.
 	Close() error
-	// Name is the name the file was opened with; it does not follow renames.
+	// Name returns the path that the file was opened with, ignoring later renames.
 	Name() string
-	// OSFile is the operating system's file to lend to sendfile, when there is one. It must only be used with
-	// explicit offsets: concurrent readers share it.
+	// OSFile returns the underlying file for sendfile, if any. It is shared, so use only explicit offsets.
 	OSFile() (*os.File, bool)
 }
 
@@ -85,13 +85,12 @@ func ReadFile(fsys FS, name string) ([]byte, error) {
 	return data[:n], err
 }
 
-// WriteFileAtomic replaces the content of name: it writes name+".tmp", syncs it, renames it over name and syncs
-// the directory. After nil the new content survives a crash; after an error or a crash on the way name holds the
-// old content or the new one, whole.
+// WriteFileAtomic durably replaces a file: it writes and syncs name+".tmp", renames it and syncs the directory. After
+// an error or crash, the file has either the old or the new content.
 func WriteFileAtomic(fsys FS, name string, data []byte) error {
 	tmp := name + ".tmp"
 	if err := writeWhole(fsys, tmp, data, true); err != nil {
-		_ = fsys.Remove(tmp) // a full disk has better use for its bytes; else it is overwritten the next time
+		_ = fsys.Remove(tmp) // best effort, to free space on a full disk
 		return err
 	}
 	Failpoint("checkpoint-tmp-written")
@@ -102,14 +101,14 @@ func WriteFileAtomic(fsys FS, name string, data []byte) error {
 	return fsys.SyncDir(filepath.Dir(name))
 }
 
-// ReplaceFile is WriteFileAtomic without what it takes to survive a loss of power, for files that are rebuilt: after one
-// name may hold the old content, the new one, or a part of it. A killed process leaves the old or the new, whole.
+// ReplaceFile is like WriteFileAtomic without syncing, for files that can be rebuilt. It is atomic if the process is
+// killed, but power loss may leave partial content.
 func ReplaceFile(fsys FS, name string, data []byte) error {
 	return replaceFile(fsys, name, data, false)
 }
 
-// ReplaceFileSynced is WriteFileAtomic without the sync of the directory: after a loss of power name holds the old
-// content or the new one, whole.
+// ReplaceFileSynced is like WriteFileAtomic without the directory sync. After power loss the file has either the old or
+// the new content.
 func ReplaceFileSynced(fsys FS, name string, data []byte) error {
 	return replaceFile(fsys, name, data, true)
 }

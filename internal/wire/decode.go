@@ -2,19 +2,18 @@ package wire
 
 import "github.com/twmb/franz-go/pkg/kbin"
 
-// fieldReader reads the fields of a message in either of the two encodings. After the first field
-// that is not there, every read gives zero and Ok reports false.
+// fieldReader reads message fields in the flexible or non-flexible encoding. After an error, Ok returns false and
+// results are meaningless.
 type fieldReader struct {
 	kbin.Reader
 	flexible bool
-	null     bool // a null stood where the protocol has none
+	null     bool // an invalid null or length was read
 }
 
-// Ok reports whether every field so far was whole and allowed.
+// Ok reports whether all reads so far succeeded.
 func (r *fieldReader) Ok() bool { return !r.null && r.Reader.Ok() }
 
-// length reads the length of a string, of bytes or of an array; -1 stands for null. Lengths above the
-// bytes left make the reader bad at once.
+// length reads a string, bytes or array length, or -1 for null. A length beyond the remaining input fails the reader.
 func (r *fieldReader) length(wide bool) int {
 	var n int
 	switch {
@@ -35,8 +34,7 @@ func (r *fieldReader) length(wide bool) int {
 	return n
 }
 
-// count reads the length of an array that may not be null, each element of which takes at least
-// size bytes.
+// count reads the length of a non-nullable array whose elements take at least size bytes.
 func (r *fieldReader) count(size int) int {
 	n := r.length(true)
 	if n < 0 || n*size > len(r.Src) {
@@ -46,7 +44,7 @@ func (r *fieldReader) count(size int) int {
 	return n
 }
 
-// str reads a string that may not be null. It is a slice of the message.
+// str reads a non-nullable string. The result aliases the message.
 func (r *fieldReader) str() []byte {
 	s, ok := r.nullableString()
 	if !ok {
@@ -63,7 +61,7 @@ func (r *fieldReader) nullableString() ([]byte, bool) {
 	return r.Span(n), true
 }
 
-// nullableBytes reads bytes; nil is null. The result cannot be appended to without a copy.
+// nullableBytes reads a bytes field, or nil for null. The result aliases the message and has no spare capacity.
 func (r *fieldReader) nullableBytes() []byte {
 	n := r.length(true)
 	if n < 0 {
@@ -73,14 +71,14 @@ func (r *fieldReader) nullableBytes() []byte {
 	return b[:n:n]
 }
 
-// tags passes over the tagged fields that end a structure of a flexible version.
+// tags skips the tagged fields of a flexible version.
 func (r *fieldReader) tags() {
 	if r.flexible {
 		skipTags(&r.Reader)
 	}
 }
 
-// whole makes the reader of a tagged field bad when not all of the field has been read.
+// whole fails the reader of a tagged field if unread bytes remain.
 func (r *fieldReader) whole() {
 	if len(r.Src) > 0 {
 		r.null = true
@@ -105,16 +103,16 @@ func (r *fieldReader) eachTag(field func(tag uint32, v *fieldReader)) {
 	}
 }
 
-// end reports whether the message was whole. Bytes behind it are let be, as Kafka does.
+// end returns an error if any read failed. Like Kafka, it ignores trailing bytes.
 func (r *fieldReader) end(what string) error {
 	if !r.Ok() {
-		return malformed(what + " request is cut short")
+		return malformed(what + " request is truncated")
 	}
 	return nil
 }
 
-// room returns the slice, empty, with room for exactly the n elements that are to come when it has not got
-// it. What its elements held stays in the room that is kept, so that inner arrays can be used again.
+// reuseSlice returns an empty slice with capacity for n elements, reusing s if possible. Old elements are not cleared,
+// so that their nested slices can be reused too.
 func room[T any](s []T, n int) []T {
 	if cap(s) >= n {
 		return s[:0]

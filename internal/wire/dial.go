@@ -16,7 +16,7 @@ import (
 // DialFunc opens a network connection; (*net.Dialer).DialContext is one.
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
-// DialOptions shape a connection. The zero value is fit for use.
+// DialOptions configures a connection. The zero value is valid.
 type DialOptions struct {
 	// Broker, unless nil, identifies this end as a broker of the cluster.
 	Broker *BrokerIdentity
@@ -24,7 +24,7 @@ type DialOptions struct {
 	ClientID        string // sent with every request; "" is sent as null
 	SoftwareName    string // default "stele"
 	SoftwareVersion string // default "0"
-	MaxFrame        int    // largest answer accepted, in bytes; default DefaultMaxFrame
+	MaxFrame        int    // maximum response size in bytes; default DefaultMaxFrame
 	ReceiveBuffer   int    // SO_RCVBUF in bytes; 0: sized by the kernel
 }
 
@@ -43,14 +43,14 @@ func SetSocketBuffers(c net.Conn, receive, send int) {
 	}
 }
 
-// ErrConnClosed is what requests get that were waiting, or come, when the connection is closed by us.
+// ErrConnClosed fails pending and new requests after Close.
 var ErrConnClosed = errors.New("connection is closed")
 
-// UnsupportedVersionError reports that this end and the other have no version of an API in common.
+// UnsupportedVersionError reports that the peer supports no usable version of an API.
 type UnsupportedVersionError struct {
 	Key                  int16
 	PeerMin, PeerMax     int16 // -1, -1: the peer does not serve the API at all
-	OurMin, OurMax, Want int16 // Want is -1 unless the caller asked for one version
+	OurMin, OurMax, Want int16 // Want is the explicitly requested version, or -1
 }
 
 func (e *UnsupportedVersionError) Error() string {
@@ -61,38 +61,36 @@ func (e *UnsupportedVersionError) Error() string {
 	if e.Want >= 0 {
 		return fmt.Sprintf("the peer serves %s in versions %d to %d, not %d", name, e.PeerMin, e.PeerMax, e.Want)
 	}
-	return fmt.Sprintf("no common version of %s: the peer serves %d to %d, we speak %d to %d", name, e.PeerMin, e.PeerMax, e.OurMin, e.OurMax)
+	return fmt.Sprintf("no common version of %s: the peer supports %d to %d, this client %d to %d", name, e.PeerMin, e.PeerMax, e.OurMin, e.OurMax)
 }
 
-// Conn is the dialling end of a connection. Requests may be made concurrently: they are pipelined
-// and answered in order. The first error of any kind ends the connection, because after it there is
-// no telling whose answer comes next; every request then gets that error.
+// Conn is a client connection. It is safe for concurrent use and pipelines requests. An I/O or protocol error closes
+// it, because responses can no longer be matched, and fails all requests.
 type Conn struct {
 	opts     DialOptions
 	conn     net.Conn
 	versions map[int16][2]int16
 	features *kmsg.ApiVersionsResponse
 
-	writing sync.Mutex // one writer at a time; taken before mu, and the only one held over IO
-	mu      sync.Mutex // guards the fields below; never held over IO, so that reading never waits for a write
+	writing sync.Mutex // serializes writes; acquired before mu
+	mu      sync.Mutex // guards the fields below; not held during reads or writes
 	nextID  int32
-	waiting []*call // in the order of their requests on the wire
+	waiting []*call // in-flight requests, in send order
 	err     error
 
-	dead chan struct{} // closed when the connection is of no use any more
-	done chan struct{} // closed when the reader has ended
+	dead chan struct{} // closed when the connection fails or is closed
+	done chan struct{} // closed when the reader goroutine exits
 }
 
 type call struct {
 	id     int32
 	key    int16
 	flex   bool
-	room   *[]byte     // of RequestInto, else nil
-	answer chan []byte // receives the answer's body, or is closed when there will be none
+	room   *[]byte     // RequestInto's buffer, or nil
+	answer chan []byte // receives the response body; closed on failure
 }
 
-// Dial connects and asks the other end which versions it speaks. ctx bounds both; afterwards it has no
-// hold over the connection, which lives until Close or an error.
+// Dial connects and negotiates API versions. ctx bounds only these steps, not the life of the connection.
 func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) (*Conn, error) {
 	if opts.SoftwareName == "" {
 		opts.SoftwareName = "stele"
@@ -112,13 +110,13 @@ func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) 
 	go c.read()
 	if err := c.negotiate(ctx); err != nil {
 		c.Close()
-		return nil, fmt.Errorf("cannot agree on versions with %s: %w", address, err)
+		return nil, fmt.Errorf("API version negotiation with %s failed: %w", address, err)
 	}
 	return c, nil
 }
 
-// negotiate asks with the newest version we know and falls back to the one the answer names. Cluster and
-// node are not named: whoever dials by address checks whom it has reached by other means.
+// negotiate sends the latest ApiVersions and, if that is unsupported, retries with the peer's version (KIP-511). It
+// sends no cluster or node ID; callers verify the peer's identity separately.
 func (c *Conn) negotiate(ctx context.Context) error {
 	api, _ := Lookup(KeyApiVersions)
 	version := api.Max
@@ -151,7 +149,7 @@ func (c *Conn) negotiate(ctx context.Context) error {
 			return nil
 		}
 		if resp.ErrorCode != unsupported || version == 0 {
-			return fmt.Errorf("ApiVersions was answered with error code %d", resp.ErrorCode)
+			return fmt.Errorf("ApiVersions failed with error code %d", resp.ErrorCode)
 		}
 		version = 0
 		for _, k := range resp.ApiKeys {
@@ -160,38 +158,37 @@ func (c *Conn) negotiate(ctx context.Context) error {
 			}
 		}
 	}
-	return errors.New("ApiVersions was refused in the version that the peer named")
+	return errors.New("the peer rejected the ApiVersions version that it advertised")
 }
 
-// PeerVersions returns the range that the other end advertised for an API.
+// PeerVersions returns the version range that the peer advertised for an API.
 func (c *Conn) PeerVersions(key int16) (minVersion, maxVersion int16, ok bool) {
 	r, ok := c.versions[key]
 	return r[0], r[1], ok
 }
 
-// APIVersions returns the other end's whole answer to ApiVersions; it must not be changed.
+// APIVersions returns the peer's ApiVersions response. The caller must not modify it.
 func (c *Conn) APIVersions() *kmsg.ApiVersionsResponse { return c.features }
 
-// RemoteAddr is the address of the other end.
+// RemoteAddr returns the peer's address.
 func (c *Conn) RemoteAddr() net.Addr { return c.conn.RemoteAddr() }
 
-// Done is closed when the connection has ended, for whatever reason.
+// Done returns a channel that is closed when the connection fails or is closed.
 func (c *Conn) Done() <-chan struct{} { return c.dead }
 
-// Request sends req in the highest version that both ends speak and waits for its answer. When ctx
-// ends first its error is returned, and the answer is dropped when it comes; the connection lives on.
+// Request sends req at the highest common version and waits for the response. If ctx is done first, it returns
+// ctx.Err(); the connection stays open and the late response is discarded.
 func (c *Conn) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	return c.request(ctx, req, -1, nil)
 }
 
-// RequestVersion is Request with a version of the caller's choice.
+// RequestVersion is like Request with an explicit version.
 func (c *Conn) RequestVersion(ctx context.Context, req kmsg.Request, version int16) (kmsg.Response, error) {
 	return c.request(ctx, req, version, nil)
 }
 
-// RequestInto is Request for a caller that gets large answers one after another: the answer is read into *room, which is
-// replaced if it is too small, and its byte fields are valid until room is used again. After an error room must be left
-// alone until Close has returned.
+// RequestInto is like Request, but reads the response into *recvBuf, replacing it if it is too small. Byte fields of
+// the response alias the buffer. After an error, do not reuse the buffer until Close has returned.
 func (c *Conn) RequestInto(ctx context.Context, req kmsg.Request, room *[]byte) (kmsg.Response, error) {
 	return c.request(ctx, req, -1, room)
 }
@@ -209,7 +206,7 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, room *
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
 	if err := resp.ReadFrom(body); err != nil {
-		err = fmt.Errorf("answer to %s version %d from %s: %w", kmsg.NameForKey(req.Key()), version, c.conn.RemoteAddr(), err)
+		err = fmt.Errorf("decode %s v%d response from %s: %w", kmsg.NameForKey(req.Key()), version, c.conn.RemoteAddr(), err)
 		return nil, c.fail(err)
 	}
 	return resp, nil
@@ -221,7 +218,7 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 		e.OurMin, e.OurMax = api.Min, min(api.Max, req.MaxVersion())
 	}
 	peer, ok := c.versions[req.Key()]
-	if req.Key() == KeyQuorumPeer { // its versions are agreed on in its own answers
+	if req.Key() == KeyQuorumPeer { // not advertised; negotiated in its own responses
 		peer, ok = [2]int16{0, req.MaxVersion()}, true
 	}
 	if !ok {
@@ -238,7 +235,7 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 	return version, nil
 }
 
-// roundTrip sends a request as it is and returns the body of its answer.
+// roundTrip sends req at its current version and returns the response body.
 func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, room *[]byte) ([]byte, error) {
 	call := &call{key: req.Key(), flex: req.IsFlexible(), room: room, answer: make(chan []byte, 1)}
 	if err := c.send(ctx, call, req); err != nil {
@@ -273,7 +270,7 @@ func (c *Conn) send(ctx context.Context, call *call, req kmsg.Request) error {
 		return req.AppendTo(AppendRequestHeader(b, call.key, req.GetVersion(), call.id, client, call.flex))
 	})
 	defer buf.Release()
-	// A request that was cut short leaves nothing behind it readable, so a late write ends the connection.
+	// A partial write corrupts the stream, so a write timeout closes the connection.
 	deadline, _ := ctx.Deadline()
 	if err := c.conn.SetWriteDeadline(deadline); err != nil {
 		return c.fail(err)
@@ -284,7 +281,7 @@ func (c *Conn) send(ctx context.Context, call *call, req kmsg.Request) error {
 	return nil
 }
 
-// enqueue gives the call its correlation id and its place in the order of answers.
+// enqueue assigns a correlation ID and adds call to the in-flight queue.
 func (c *Conn) enqueue(call *call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -297,7 +294,7 @@ func (c *Conn) enqueue(call *call) error {
 	return nil
 }
 
-// read hands answers to those who wait for them, until the connection ends.
+// read delivers responses until the connection fails.
 func (c *Conn) read() {
 	defer close(c.done)
 	r := bufio.NewReader(c.conn)
@@ -307,13 +304,13 @@ func (c *Conn) read() {
 			err = c.deliver(frame)
 		}
 		if err != nil {
-			_ = c.fail(err) // those who wait are told
+			_ = c.fail(err) // pending calls receive the error
 			return
 		}
 	}
 }
 
-// nextFrame reads an answer, into the room of the call that it is for if that has enough.
+// nextFrame reads a response, into the pending call's buffer if that is large enough.
 func (c *Conn) nextFrame(r *bufio.Reader) ([]byte, error) {
 	head, err := r.Peek(FrameSizeBytes)
 	if err != nil {
@@ -326,7 +323,7 @@ func (c *Conn) nextFrame(r *bufio.Reader) ([]byte, error) {
 	}
 	c.mu.Unlock()
 	if size := int(int32(binary.BigEndian.Uint32(head))); size >= 4 && size <= min(cap(*room), c.opts.MaxFrame) {
-		_, _ = r.Discard(FrameSizeBytes) // they have been peeked at
+		_, _ = r.Discard(FrameSizeBytes) // cannot fail after Peek
 		_, err := io.ReadFull(r, (*room)[:size])
 		return (*room)[:size], err
 	}
@@ -342,7 +339,7 @@ func (c *Conn) deliver(frame []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.waiting) == 0 {
-		return malformed("an answer that nobody asked for")
+		return malformed("unsolicited response")
 	}
 	call := c.waiting[0]
 	id, body, err := DecodeResponseHeader(frame, call.key, call.flex)
@@ -350,7 +347,7 @@ func (c *Conn) deliver(frame []byte) error {
 		return err
 	}
 	if id != call.id {
-		return malformed(fmt.Sprintf("answer with correlation id %d where %d is due", id, call.id))
+		return malformed(fmt.Sprintf("response has correlation id %d, expected %d", id, call.id))
 	}
 	c.waiting[0] = nil
 	c.waiting = c.waiting[1:]
@@ -358,7 +355,7 @@ func (c *Conn) deliver(frame []byte) error {
 	return nil
 }
 
-// fail ends the connection with err, unless it has ended already, and returns the error that ended it.
+// fail closes the connection and returns the first error that failed it.
 func (c *Conn) fail(err error) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -371,7 +368,7 @@ func (c *Conn) fail(err error) error {
 	}
 	c.waiting = nil
 	close(c.dead)
-	_ = c.conn.Close() // the connection is lost already; why is in c.err
+	_ = c.conn.Close() // c.err already has the cause
 	return c.err
 }
 
@@ -381,7 +378,7 @@ func (c *Conn) failure() error {
 	return c.err
 }
 
-// Close ends the connection and waits until its goroutine has. It may be called more than once.
+// Close closes the connection and waits for its reader goroutine. It is idempotent.
 func (c *Conn) Close() {
 	_ = c.fail(ErrConnClosed)
 	<-c.done

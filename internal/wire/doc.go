@@ -1,7 +1,8 @@
-// Package wire is Kafka's protocol below the meaning of its messages: frames, request and response
-// headers, the table of APIs and their versions, buffers, decoders and encoders for the two APIs
-// that carry records, and the dialling end of a connection.
+// Package wire implements the transport layer of the Kafka protocol: framing, headers, the API version table, buffer
+// pools, allocation-light Produce and Fetch codecs, and a client connection. Other messages are encoded by kmsg.
 //
-// All other messages are decoded by kmsg. Nothing in this package trusts a length or a count that
-// it has read: each is checked against the bytes that are really there before memory is made for it.
+// Start with [DecodeRequestHeader], [DecodeProduce], [FetchResponse.Append] and [Dial]. Every length and count is
+// checked against the available bytes before memory is allocated.
+//
+// [Conn] is safe for concurrent use; its lock order is writing, then mu. A [Buffer] or [Names] has a single owner.
 package wire

@@ -7,12 +7,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// DecodeFetch reads the body of a Fetch request, version 4 to 18, into req, whose arrays are used
-// again; nothing in req points into body. Unknown tagged fields are skipped, not kept. From version
-// 15 on ReplicaID is set from ReplicaState, so that readers need only look there.
+// DecodeFetch decodes a Fetch request body (v4 to v18) into req, reusing its slices. req does not alias body. From v15,
+// ReplicaID is copied from ReplicaState (KIP-903). Unknown tagged fields and, as in Kafka, trailing bytes are ignored.
 //
-// Memory is made only for as many elements as body has bytes for; whatever the bytes, the error is
-// ErrMalformed and never a panic. Bytes left over are let be, as Kafka does.
+// Allocation is proportional to len(body). Invalid input returns ErrMalformed.
 func DecodeFetch(req *kmsg.FetchRequest, version int16, body []byte, names *Names) error {
 	topics, forgotten := req.Topics[:0], req.ForgottenTopics[:0]
 	*req = kmsg.FetchRequest{}
@@ -37,7 +35,7 @@ func DecodeFetch(req *kmsg.FetchRequest, version int16, body []byte, names *Name
 		topics = topics[:len(topics)+1]
 		decodeFetchTopic(&r, &topics[len(topics)-1], version, names)
 		if !r.Ok() {
-			return malformed("Fetch topic is cut short")
+			return malformed("Fetch topic is truncated")
 		}
 	}
 	req.Topics = topics
@@ -48,7 +46,7 @@ func DecodeFetch(req *kmsg.FetchRequest, version int16, body []byte, names *Name
 			forgotten = forgotten[:len(forgotten)+1]
 			decodeForgotten(&r, &forgotten[len(forgotten)-1], version, names)
 			if !r.Ok() {
-				return malformed("Fetch forgotten topic is cut short")
+				return malformed("Fetch forgotten topic is truncated")
 			}
 		}
 		req.ForgottenTopics = forgotten

@@ -10,30 +10,29 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// SendfileThreshold is the length in bytes from which a range of records goes from its file to the
-// socket by sendfile. Below it the extra system calls cost more than copying the bytes into the answer.
+// SendfileThreshold is the minimum length in bytes for sendfile. For shorter ranges, copying is cheaper than the extra
+// system calls.
 const SendfileThreshold = 64 << 10
 
-// maxInline bounds the record bytes that one answer copies, however many small ranges it has.
+// maxInline limits the record bytes copied into one response.
 const maxInline = 1 << 20
 
-// File is the file of a range of records: immutable where the range lies, for as long as the
-// answer is being sent.
+// File is a source of records. The referenced range must not change while the response is being sent.
 type File interface {
 	io.ReaderAt
-	// OSFile is the file to lend to sendfile, when there is one.
+	// OSFile returns the underlying file for sendfile, if any.
 	OSFile() (*os.File, bool)
 }
 
-// FileRange is a range of a file. Zero Length: no range.
+// FileRange is a byte range of a file. It is empty if Length is 0.
 type FileRange struct {
 	File     File
 	Position int64
 	Length   int
 }
 
-// Lend is the operating system's file for sendfile, until done is called, when there is one. A file that may be closed
-// while nobody uses it, and opened again, has a Lend of its own.
+// Lend returns the underlying file for sendfile, if any, valid until done is called. It prefers the file's own Lend
+// method, which cached files implement to prevent eviction.
 func (r FileRange) Lend() (f *os.File, done func(), ok bool) {
 	if lender, is := r.File.(interface {
 		Lend() (f *os.File, done func(), ok bool)
@@ -44,29 +43,29 @@ func (r FileRange) Lend() (f *os.File, done func(), ok bool) {
 	return f, func() {}, ok
 }
 
-// FetchResponsePartition is one partition of an answer. Its records are Range when that is not
-// empty, else RecordBatches (nil is null).
+// FetchResponsePartition is a partition of a Fetch response. Its records are Range if that is not empty, and otherwise
+// RecordBatches (nil encodes null).
 type FetchResponsePartition struct {
 	kmsg.FetchResponseTopicPartition
 	Range FileRange
 }
 
-// FetchResponseTopic is one topic of an answer, by name up to version 12, by id after.
+// FetchResponseTopic is a topic of a Fetch response, identified by name up to v12 and by ID from v13.
 type FetchResponseTopic struct {
 	Topic      string
 	TopicID    [16]byte
 	Partitions []FetchResponsePartition
 }
 
-// FetchResponse is an answer to Fetch whose records may still be in files.
+// FetchResponse is a Fetch response whose records may refer to files.
 type FetchResponse struct {
 	Version        int16
 	ThrottleMillis int32
 	ErrorCode      int16
 	SessionID      int32
 	Topics         []FetchResponseTopic
-	Brokers        []kmsg.FetchResponseBroker // node endpoints of the leaders named, from version 16
-	// NoCopy leaves short ranges in their files too, which saves memory and costs system calls.
+	Brokers        []kmsg.FetchResponseBroker // leader endpoints, from v16 (KIP-951)
+	// NoCopy sends even short ranges from their files, trading system calls for memory.
 	NoCopy bool
 }
 
@@ -83,7 +82,7 @@ type Segments struct {
 	head  *Buffer
 }
 
-// Release gives back the memory of the parts that are bytes.
+// Release returns the frame's buffer to the pool.
 func (s *Segments) Release() {
 	if s.head != nil {
 		s.head.Release()
@@ -91,7 +90,7 @@ func (s *Segments) Release() {
 	}
 }
 
-// ShortFileError reports that a file ended before the range of records it was to give.
+// ShortFileError reports a range of records that could not be read completely.
 type ShortFileError struct {
 	Name     string
 	Position int64
@@ -105,7 +104,7 @@ func (e *ShortFileError) Error() string {
 
 func (e *ShortFileError) Unwrap() error { return e.Err }
 
-// NewShortFileError returns the error for a range that could not be read whole.
+// NewShortFileError returns the error for a failed read of r.
 func NewShortFileError(r FileRange, err error) *ShortFileError {
 	name := "a file in memory"
 	if f, ok := r.File.OSFile(); ok {
@@ -116,9 +115,8 @@ func NewShortFileError(r FileRange, err error) *ShortFileError {
 	return &ShortFileError{Name: name, Position: r.Position, Length: r.Length, Err: err}
 }
 
-// Append lays the answer out as a whole frame: bytes, and between them the ranges that are long
-// enough for sendfile. Shorter ranges are read here. Fields and tags that the version does not have are
-// left out. The only error is *ShortFileError; nothing needs releasing then.
+// Append encodes the response as a frame of byte segments and file ranges. Short ranges are copied in. The caller must
+// Release the result, except after an error, which is always a *ShortFileError.
 func (f *FetchResponse) Append(correlationID int32) (Segments, error) {
 	w := fetchWriter{buf: NewBuffer(f.BufferSize()), flexible: f.Version >= 12, version: f.Version}
 	if f.NoCopy {
@@ -157,7 +155,7 @@ func (f *FetchResponse) Append(correlationID int32) (Segments, error) {
 	return w.finish(), nil
 }
 
-// BufferSize estimates the bytes of the answer that are not left in files, so that the buffer seldom grows.
+// BufferSize estimates the size of the response, excluding ranges sent from files.
 func (f *FetchResponse) BufferSize() int {
 	n := 64 + 96*len(f.Brokers)
 	inline := 0
@@ -176,7 +174,7 @@ func (f *FetchResponse) BufferSize() int {
 	return n + inline
 }
 
-// fetchWriter lays out one answer. Cuts are kept as offsets because the buffer may move as it grows.
+// fetchWriter encodes one response. It records splice points as offsets, because the buffer may be reallocated.
 type fetchWriter struct {
 	buf      *Buffer
 	version  int16
@@ -187,7 +185,7 @@ type fetchWriter struct {
 }
 
 type cut struct {
-	at int // offset in the buffer before which the range stands
+	at int // buffer offset at which the range is inserted
 	r  FileRange
 }
 
@@ -278,8 +276,7 @@ func appendPartitionTags(dst []byte, p *kmsg.FetchResponseTopicPartition) []byte
 	return dst
 }
 
-// brokers appends the tagged fields at the end of the message. Node endpoints exist from version 16: a
-// tag in an earlier version would be one that its readers have never heard of.
+// brokers appends the top-level tagged fields. NodeEndpoints exists only from v16.
 func (w *fetchWriter) brokers(dst []byte, brokers []kmsg.FetchResponseBroker) []byte {
 	if len(brokers) == 0 || w.version < 16 {
 		return append(dst, 0)
@@ -327,7 +324,7 @@ func (w *fetchWriter) noTags(dst []byte) []byte {
 	return dst
 }
 
-// finish writes the frame size and cuts the buffer where the ranges stand.
+// finish writes the frame size and splits the buffer around the file ranges.
 func (w *fetchWriter) finish() Segments {
 	b := w.buf.B
 	s := Segments{Total: len(b), head: w.buf, List: make([]Segment, 0, 2*len(w.cuts)+1)}

@@ -10,21 +10,19 @@ import (
 // DefaultMaxFrame is the default of socket.request.max.bytes.
 const DefaultMaxFrame = 104857600
 
-// FrameSizeBytes is the length of the size that stands before each frame.
+// FrameSizeBytes is the length of a frame's size prefix.
 const FrameSizeBytes = 4
 
-// minFrame is the least a request can hold: API key, version and correlation id.
+// minFrame is the minimum request size: API key, version and correlation ID.
 const minFrame = 8
 
-// firstRead is how much room a frame gets before any of its bytes have come; more is made only as
-// the bytes arrive, so a few bytes that claim a large frame cost nothing.
+// firstRead caps a frame's initial buffer. It grows only as data arrives, so a large size prefix alone costs little.
 const firstRead = 256 << 10
 
-// FrameSizeError reports a frame whose size the receiver does not accept. Nothing of the frame has
-// been read, so the connection cannot be used any more.
+// FrameSizeError reports an invalid frame size. The frame was not consumed, so the connection must be closed.
 type FrameSizeError struct {
-	Size int32 // as the header claims; may be negative
-	Max  int   // the largest accepted
+	Size int32 // declared size; may be negative
+	Max  int   // maximum accepted size
 }
 
 func (e *FrameSizeError) Error() string {
@@ -34,9 +32,8 @@ func (e *FrameSizeError) Error() string {
 	return fmt.Sprintf("frame size %d is not between 0 and the limit of %d bytes", e.Size, e.Max)
 }
 
-// ParseFrameSize reads the size in front of a request from the first four bytes of b and checks it
-// against max. It returns *FrameSizeError when the size is negative, too small for a request header,
-// or above max.
+// ParseFrameSize decodes a request's four-byte size prefix. It returns *FrameSizeError if the size is too small for a
+// header or exceeds max.
 func ParseFrameSize(b []byte, max int) (int, error) {
 	size := int32(binary.BigEndian.Uint32(b))
 	if size < minFrame || int(size) > max {
@@ -45,8 +42,8 @@ func ParseFrameSize(b []byte, max int) (int, error) {
 	return int(size), nil
 }
 
-// ReadFrame reads one whole response frame: its size, at most max, and its body. At a clean end of the
-// stream, before any byte, the error is io.EOF; inside a frame it is io.ErrUnexpectedEOF.
+// ReadFrame reads one response frame of at most max bytes. It returns io.EOF between frames and io.ErrUnexpectedEOF
+// inside one.
 func ReadFrame(r io.Reader, max int) (*Buffer, error) {
 	var head [FrameSizeBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -59,9 +56,8 @@ func ReadFrame(r io.Reader, max int) (*Buffer, error) {
 	return ReadBody(r, int(size))
 }
 
-// ReadBody reads exactly n bytes into a buffer that grows as they arrive: at no time is more than
-// eight times what has come, or firstRead, set aside. On error nothing is returned and the buffer
-// has been released; a stream that ends early gives io.ErrUnexpectedEOF.
+// ReadBody reads exactly n bytes. Beyond firstRead, its buffer is at most eight times the bytes received. It returns
+// io.ErrUnexpectedEOF if the stream ends early.
 func ReadBody(r io.Reader, n int) (*Buffer, error) {
 	buf := NewBuffer(min(n, firstRead))
 	for len(buf.B) < n {
@@ -86,7 +82,7 @@ func ReadBody(r io.Reader, n int) (*Buffer, error) {
 	return buf, nil
 }
 
-// AppendFrame appends a frame whose body is what fill appends.
+// AppendFrame appends a size prefix and the body that fill appends.
 func AppendFrame(dst []byte, fill func([]byte) []byte) []byte {
 	start := len(dst)
 	dst = append(dst, 0, 0, 0, 0)

@@ -8,15 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 )
 
-// ErrMalformed is the base of every error about bytes that are not a well-formed message. The
-// sender of such bytes cannot be answered: where the next message starts is still known, but what
-// this one meant is not, so the connection is closed.
+// ErrMalformed is wrapped by all decoding errors. No response can be built for a malformed request, so the server
+// closes the connection.
 var ErrMalformed = errors.New("malformed message")
 
 func malformed(what string) error { return fmt.Errorf("%w: %s", ErrMalformed, what) }
 
-// RequestHeader is what stands before every request. ClientID is "" both when the client sent null
-// and when it sent an empty string; nothing in the protocol tells the two apart.
+// RequestHeader is a decoded request header. A null ClientID decodes as "".
 type RequestHeader struct {
 	Key           int16
 	Version       int16
@@ -29,16 +27,15 @@ func PeekRequest(b []byte) (key, version int16) {
 	return int16(binary.BigEndian.Uint16(b)), int16(binary.BigEndian.Uint16(b[2:]))
 }
 
-// DecodeRequestHeader reads a request header, version 1 or 2 as the API and its version ask for,
-// and returns the rest of the frame. Of a key that no table knows, only Key, Version and
-// CorrelationID are set, and rest is nil. names, when not nil, saves an allocation per request.
+// DecodeRequestHeader decodes a v1 or v2 request header and returns the body. For an unknown API key it sets only Key,
+// Version and CorrelationID, and rest is nil. names may be nil.
 func DecodeRequestHeader(frame []byte, names *Names) (h RequestHeader, rest []byte, err error) {
 	r := kbin.Reader{Src: frame}
 	h.Key = r.Int16()
 	h.Version = r.Int16()
 	h.CorrelationID = r.Int32()
 	if !r.Ok() {
-		return h, nil, malformed("request header is cut short")
+		return h, nil, malformed("request header is truncated")
 	}
 	api, known := Lookup(h.Key)
 	if !known {
@@ -51,7 +48,7 @@ func DecodeRequestHeader(frame []byte, names *Names) (h RequestHeader, rest []by
 		skipTags(&r)
 	}
 	if !r.Ok() {
-		return h, nil, malformed("request header is cut short")
+		return h, nil, malformed("request header is truncated")
 	}
 	return h, r.Src, nil
 }
@@ -68,9 +65,8 @@ func AppendRequestHeader(dst []byte, key, version int16, correlationID int32, cl
 	return dst
 }
 
-// AppendResponseHeader appends the header of a response, version 1 for flexible versions and 0 for
-// the others. ApiVersions always has version 0: a client reads that answer before it can know which
-// versions the server speaks.
+// AppendResponseHeader appends a response header: v1 for flexible versions, otherwise v0. ApiVersions always uses v0,
+// so that clients can parse it before negotiation.
 func AppendResponseHeader(dst []byte, key int16, correlationID int32, flexible bool) []byte {
 	dst = kbin.AppendInt32(dst, correlationID)
 	if flexible && key != KeyApiVersions {
@@ -79,7 +75,7 @@ func AppendResponseHeader(dst []byte, key int16, correlationID int32, flexible b
 	return dst
 }
 
-// DecodeResponseHeader reads the header of a response to a request that was sent flexible or not.
+// DecodeResponseHeader decodes a response header. flexible refers to the request's version.
 func DecodeResponseHeader(frame []byte, key int16, flexible bool) (correlationID int32, rest []byte, err error) {
 	r := kbin.Reader{Src: frame}
 	correlationID = r.Int32()
@@ -87,12 +83,12 @@ func DecodeResponseHeader(frame []byte, key int16, flexible bool) (correlationID
 		skipTags(&r)
 	}
 	if !r.Ok() {
-		return 0, nil, malformed("response header is cut short")
+		return 0, nil, malformed("response header is truncated")
 	}
 	return correlationID, r.Src, nil
 }
 
-// skipTags passes over tagged fields. The loop is bounded by the bytes left: each field takes two.
+// skipTags skips tagged fields. Each consumes at least two bytes, so the input bounds the loop.
 func skipTags(r *kbin.Reader) {
 	for n := r.Uvarint(); n > 0 && r.Ok(); n-- {
 		r.Uvarint()
@@ -100,12 +96,11 @@ func skipTags(r *kbin.Reader) {
 	}
 }
 
-// Names remembers strings that come again and again on one connection (client id, topics), so that
-// reading them allocates once. It is bounded; one goroutine may use it. A nil *Names remembers
-// nothing.
+// Names is a bounded per-connection intern table for client IDs and topic names. It is not safe for concurrent use. A
+// nil *Names disables interning.
 type Names struct {
 	m     map[string]string
-	bytes int // of the strings in m
+	bytes int // total length of the strings in m
 }
 
 const (
@@ -121,7 +116,7 @@ func (n *Names) intern(b []byte) string {
 		return s
 	}
 	if len(n.m) >= maxNames || n.bytes >= maxNameBytes {
-		// Starting over keeps the common names after one more round, and needs no order of use.
+		// Clearing is simpler than LRU, and frequent names return immediately.
 		clear(n.m)
 		n.bytes = 0
 	}

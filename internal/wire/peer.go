@@ -7,13 +7,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// KeyQuorumPeer is the API by which Stele's controllers speak with each other, in place of Kafka's own consensus (52 to
-// 54): served on controller listeners, never advertised, and far from any key that Kafka may come to use.
+// KeyQuorumPeer is Stele's private API between controllers. It replaces Vote, BeginQuorumEpoch and EndQuorumEpoch (keys
+// 52 to 54), is served only on controller listeners, and is not advertised.
 const KeyQuorumPeer int16 = 32000
 
 var quorumPeer = API{KeyQuorumPeer, "QuorumPeer", 0, 0, 0, onController}
 
-// RequestForKey is an empty request of an API, nil if there is no such API: kmsg's, and ours.
+// RequestForKey returns an empty request for an API key, including KeyQuorumPeer, or nil for an unknown key.
 func RequestForKey(key int16) kmsg.Request {
 	if key == KeyQuorumPeer {
 		return new(QuorumPeerRequest)
@@ -21,35 +21,35 @@ func RequestForKey(key int16) kmsg.Request {
 	return kmsg.RequestForKey(key)
 }
 
-// MaxQuorumPeerMessages is how many of raft's messages one request brings at most.
+// MaxQuorumPeerMessages is the maximum number of Raft messages per request.
 const MaxQuorumPeerMessages = 1 << 12
 
-// QuorumPeerRequest is what one controller says to another: who it is, what it knows of a quorum that is being formed,
-// and raft's messages, if any. Each request says who sends it, so that nothing is remembered with a connection.
+// QuorumPeerRequest carries a controller's identity, its quorum formation state and Raft messages. Every request
+// identifies its sender, so connections are stateless.
 type QuorumPeerRequest struct {
 	Version int16
 
 	ClusterID   string
 	NodeID      int32
 	DirectoryID [16]byte
-	// Voters is the body of a Voters record: the members as the sender knows them, or would form the quorum of. Empty
-	// while it has not heard of all.
+	// Voters is an encoded Voters record with the sender's current or proposed voter set. It is empty until the sender
+	// has discovered all voters.
 	Voters []byte
-	// Formed: the sender has these voters on disk.
+	// Formed is set if the sender has persisted Voters.
 	Formed bool
-	// Self is the body of a Voters record with the sender alone, its endpoints and all.
+	// Self is an encoded Voters record containing only the sender and its endpoints.
 	Self []byte
-	// Messages are raft's, each as its protobuf encoding.
+	// Messages are protobuf-encoded Raft messages.
 	Messages [][]byte
 }
 
-// QuorumPeerResponse is the answer: who was reached, and the same of it.
+// QuorumPeerResponse carries the receiver's identity and quorum formation state.
 type QuorumPeerResponse struct {
 	Version int16
 
 	ErrorCode    int16
 	ErrorMessage *string
-	// NewestVersion of this API that the receiver speaks.
+	// NewestVersion is the receiver's highest supported version of this API.
 	NewestVersion int16
 	ClusterID     string
 	NodeID        int32
@@ -70,17 +70,17 @@ func (r *QuorumPeerResponse) SetVersion(v int16) { r.Version = v }
 func (r *QuorumPeerResponse) GetVersion() int16  { return r.Version }
 func (*QuorumPeerResponse) IsFlexible() bool     { return true }
 
-// ResponseKind is an empty answer to the request.
+// ResponseKind implements kmsg.Request.
 func (r *QuorumPeerRequest) ResponseKind() kmsg.Response {
 	return &QuorumPeerResponse{Version: r.Version}
 }
 
-// RequestKind is an empty request that such an answer could answer.
+// RequestKind implements kmsg.Response.
 func (r *QuorumPeerResponse) RequestKind() kmsg.Request {
 	return &QuorumPeerRequest{Version: r.Version}
 }
 
-// AppendTo appends the request's bytes.
+// AppendTo appends the encoded request.
 func (r *QuorumPeerRequest) AppendTo(dst []byte) []byte {
 	dst = kbin.AppendCompactString(dst, r.ClusterID)
 	dst = kbin.AppendInt32(dst, r.NodeID)
@@ -95,7 +95,7 @@ func (r *QuorumPeerRequest) AppendTo(dst []byte) []byte {
 	return append(dst, 0)
 }
 
-// AppendTo appends the answer's bytes.
+// AppendTo appends the encoded response.
 func (r *QuorumPeerResponse) AppendTo(dst []byte) []byte {
 	dst = kbin.AppendInt16(dst, r.ErrorCode)
 	dst = kbin.AppendCompactNullableString(dst, r.ErrorMessage)
@@ -116,7 +116,7 @@ func (r *QuorumPeerRequest) ReadFrom(src []byte) error {
 	r.Voters, r.Formed, r.Self = b.CompactBytes(), b.Bool(), b.CompactBytes()
 	n := b.CompactArrayLen()
 	if !b.Ok() || n < 0 || int(n) > min(len(b.Src), MaxQuorumPeerMessages) {
-		return errors.Join(malformed("QuorumPeer names more messages than it has, or may have"), b.Complete())
+		return errors.Join(malformed("QuorumPeer message count exceeds the request size or the limit"), b.Complete())
 	}
 	r.Messages = make([][]byte, 0, n)
 	for range n {
@@ -126,7 +126,7 @@ func (r *QuorumPeerRequest) ReadFrom(src []byte) error {
 	return b.Complete()
 }
 
-// ReadFrom reads an answer.
+// ReadFrom decodes a response. The byte slices alias src.
 func (r *QuorumPeerResponse) ReadFrom(src []byte) error {
 	b := kbin.Reader{Src: src}
 	r.ErrorCode, r.ErrorMessage, r.NewestVersion = b.Int16(), b.CompactNullableString(), b.Int16()

@@ -5,10 +5,8 @@ import (
 	"sync"
 )
 
-// Buffers come in powers of two between minPooled and maxPooled bytes and are kept in one pool per
-// size. What is larger is made to measure and left to the collector: a pool of huge buffers would
-// pin exactly the memory that the request budget is there to bound. A Produce request with one batch of
-// the default max.message.bytes, a little over 1 MiB, still has a size of its own.
+// Buffers are pooled in power-of-two size classes from 1 KiB to 2 MiB, which covers a Produce request at the default
+// max.message.bytes. Larger buffers are not pooled, since that would retain memory outside the request budget.
 const (
 	minPooledBits = 10
 	maxPooledBits = 21
@@ -17,13 +15,12 @@ const (
 
 var pools [maxPooledBits - minPooledBits + 1]sync.Pool
 
-// Buffer is a byte slice with an owner. The owner alone may use B, and hands it back by Release,
-// once; slices of B are dead from then on.
+// Buffer is a pooled byte slice with a single owner, who releases it at most once.
 type Buffer struct {
 	B []byte
 }
 
-// NewBuffer returns an empty buffer with room for at least n bytes.
+// NewBuffer returns an empty buffer with a capacity of at least n bytes.
 func NewBuffer(n int) *Buffer {
 	if n > maxPooled {
 		return &Buffer{B: make([]byte, 0, n)}
@@ -36,10 +33,10 @@ func NewBuffer(n int) *Buffer {
 	return &Buffer{B: make([]byte, 0, 1<<(class+minPooledBits))}
 }
 
-// Release gives the buffer back. The caller must not touch it, or any slice of it, afterwards.
+// Release returns the buffer to its pool and invalidates all slices of it.
 func (b *Buffer) Release() {
 	c := cap(b.B)
-	// A buffer that grew by append may have any capacity; only exact classes go back.
+	// append may have changed the capacity. Pool only exact size classes.
 	if c < 1<<minPooledBits || c > maxPooled || c&(c-1) != 0 {
 		b.B = nil
 		return
@@ -47,7 +44,7 @@ func (b *Buffer) Release() {
 	pools[sizeClass(c)].Put(b)
 }
 
-// BufferSize is the memory, in bytes, that NewBuffer(n) holds on to.
+// BufferSize returns the capacity that NewBuffer(n) allocates.
 func BufferSize(n int) int {
 	if n > maxPooled {
 		return n

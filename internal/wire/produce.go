@@ -5,8 +5,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A record batch has a header of 61 bytes, so a request of n partitions with records has more than 61n
-// bytes. Empty partitions are a client's mistake that deserves its answer, in small numbers.
+// Each partition with records takes at least a 61-byte batch header, which bounds the partition count. Up to
+// freePartitions empty ones are tolerated, so that they get a proper error response.
 const (
 	bytesPerPartition = 61
 	freePartitions    = 1000
@@ -15,15 +15,11 @@ const (
 // maxProduceEntries limits the topics and partitions of one request, each of which needs memory for its result.
 const maxProduceEntries = 100_000
 
-// DecodeProduce reads the body of a Produce request, version 3 to 13, into req, whose arrays are
-// used again. The record bytes are slices of body: they live as long as its buffer and may be patched
-// in place. Names are copied and stay valid. Unknown tagged fields are skipped, not kept.
+// DecodeProduce decodes a Produce request body (v3 to v13) into req, reusing its slices. Records alias body and may be
+// modified in place; names are copied. Unknown tagged fields and, as in Kafka, trailing bytes are ignored.
 //
-// Partitions are refused when they are so many that they cannot all hold a record batch: an array of
-// empty ones would take many times the memory of its bytes.
-//
-// Memory is made only for as many elements as body has bytes for; whatever the bytes, the error is
-// ErrMalformed and never a panic. Bytes left over are let be, as Kafka does.
+// Allocation is proportional to len(body). It returns ErrMalformed for invalid input, and for far more partitions than
+// body could hold batches for.
 func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *Names) error {
 	topics := req.Topics[:0]
 	*req = kmsg.ProduceRequest{Version: version}
@@ -44,7 +40,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 	}
 	n := r.count(minTopic)
 	if spare -= n; spare < 0 {
-		return malformed("Produce names more topics than it has records for, or than one request may have")
+		return malformed("Produce topic count exceeds the request size or the limit")
 	}
 	topics = room(topics, n)
 	for range n {
@@ -59,7 +55,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 		}
 		n := r.count(6)
 		if spare -= n; spare < 0 {
-			return malformed("Produce names more partitions than it has records for, or than one request may have")
+			return malformed("Produce partition count exceeds the request size or the limit")
 		}
 		partitions = room(partitions, n)
 		for range n {
@@ -68,13 +64,13 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 			r.tags()
 			partitions = append(partitions, p)
 			if !r.Ok() {
-				return malformed("Produce partition is cut short")
+				return malformed("Produce partition is truncated")
 			}
 		}
 		t.Partitions = partitions
 		r.tags()
 		if !r.Ok() {
-			return malformed("Produce topic is cut short")
+			return malformed("Produce topic is truncated")
 		}
 	}
 	req.Topics = topics

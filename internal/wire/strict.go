@@ -11,10 +11,9 @@ const checkedBytes = 16 << 10
 
 var scratch = sync.Pool{New: func() any { return new([]byte) }}
 
-// CheckCounts reports, as ErrMalformed, that a request which was read from body has a collection of null or negative
-// length where the protocol allows neither: kmsg reads those as empty. It lays the request out again and looks at the
-// first place where the two differ. Requests of more than 16 KiB, which hold bulk of members, are not worth the memory:
-// they pass.
+// CheckCounts returns ErrMalformed if body has a null or negative length for a non-nullable collection, which kmsg
+// decodes as empty. It re-encodes req and inspects the first difference. Requests over 16 KiB are not checked, to save
+// memory.
 func CheckCounts(req kmsg.Request, body []byte) error {
 	if len(body) > checkedBytes {
 		return nil
@@ -36,17 +35,17 @@ func CheckCounts(req kmsg.Request, body []byte) error {
 		return nil
 	}
 	if req.IsFlexible() {
-		// An empty collection is 1, a null one 0, and one of a negative length takes five bytes.
+		// A compact length is 1 for empty and 0 for null. A negative length takes five bytes.
 		if again[at] != 1 {
 			return nil
 		}
 		if n, size := binary.Uvarint(body[at:]); n == 0 || size == 5 && int32(uint32(n))-1 < 0 {
-			return malformed(kmsg.NameForKey(req.Key()) + " has a collection without a length")
+			return malformed(kmsg.NameForKey(req.Key()) + " has a collection with a null or negative length")
 		}
 		return nil
 	}
 	if at+4 <= len(again) && at+4 <= len(body) && binary.BigEndian.Uint32(again[at:]) == 0 && body[at] >= 0x80 {
-		return malformed(kmsg.NameForKey(req.Key()) + " has a collection without a length")
+		return malformed(kmsg.NameForKey(req.Key()) + " has a collection with a null or negative length")
 	}
 	return nil
 }

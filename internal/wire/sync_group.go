@@ -2,13 +2,11 @@ package wire
 
 import "github.com/twmb/franz-go/pkg/kbin"
 
-// SyncGroupWithoutTags returns the body of a SyncGroup request without its tagged fields, none of which is known, or
-// ErrMalformed. kmsg would make a map for each: without them a large request, the leader's assignments of a large
-// group, decodes to little more than its bytes. A body that has none, as is usual, is returned as it is; otherwise its
-// bytes are moved in place.
+// SyncGroupWithoutTags strips tagged fields from a SyncGroup body in place, or returns ErrMalformed. SyncGroup defines
+// no tags, and kmsg would allocate a map for each tagged assignment, multiplying the memory of a large request.
 func SyncGroupWithoutTags(version int16, body []byte) ([]byte, error) {
 	r := fieldReader{Reader: kbin.Reader{Src: body}, flexible: version >= 4}
-	kept, from := 0, 0 // body[:kept] is done; what stands from `from` on is yet to be moved there
+	kept, from := 0, 0 // body[:kept] is output; body[from:] is not yet moved
 	strip := func() {
 		if !r.flexible {
 			return
@@ -39,7 +37,7 @@ func SyncGroupWithoutTags(version int16, body []byte) ([]byte, error) {
 		}
 	}
 	if strip(); !r.Ok() {
-		return nil, malformed("SyncGroup request is cut short")
+		return nil, malformed("SyncGroup request is truncated")
 	}
 	if from == 0 {
 		return body, nil

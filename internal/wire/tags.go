@@ -2,12 +2,12 @@ package wire
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// TagLedger is the tagged field (KIP-482) of DescribeCluster by which a broker's cause ledger is read: in the request
-// the JSON of a ledger.ID, in the answer that of the ledger.Page after it. It is a tag and not an API of its own because
-// any client library can send it, and Apache Kafka passes it over. Kafka numbers its own tags from 0.
+// TagLedger is the tagged field (KIP-482) of DescribeCluster for reading a broker's events. The request holds a JSON
+// ledger.ID and the response the following ledger.Page. Unlike a new API, a tag works with any client library and is
+// ignored by Kafka, whose own tags start at 0.
 const TagLedger = 32000
 
-// LedgerField is the content of TagLedger, nil when it is not there.
+// LedgerField returns the value of TagLedger, or nil.
 func LedgerField(tags *kmsg.Tags) []byte { return taggedField(tags, TagLedger) }
 
 // tagFullDirectories is the tagged field of BrokerHeartbeat that lists the log directories that are down to the disk

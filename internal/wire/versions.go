@@ -1,16 +1,16 @@
 package wire
 
-// Keys of the APIs that this package treats by name.
+// API keys that this package handles specially.
 const (
 	KeyProduce     int16 = 0
 	KeyFetch       int16 = 1
 	KeyApiVersions int16 = 18
 )
 
-// Scope says on which kinds of listener an API is served.
+// Scope is the set of listener types that serve an API.
 type Scope uint8
 
-// The kinds of listener.
+// Listener types.
 const (
 	ScopeBroker Scope = 1 << iota
 	ScopeController
@@ -25,13 +25,12 @@ type API struct {
 	Scopes   Scope
 }
 
-// Flexible reports whether the version has compact lengths and tagged fields. Versions above Max are
-// taken for flexible when Max is: that is how the header of an unknown ApiVersions version is read.
+// Flexible reports whether version uses compact lengths and tagged fields (KIP-482). It extrapolates beyond Max, so
+// that the header of a newer ApiVersions request can be parsed.
 func (a API) Flexible(version int16) bool { return a.flexible >= 0 && version >= a.flexible }
 
-// Supports reports whether the version is in the advertised range and may be used. Produce is
-// advertised from 0, because older librdkafka silently stops compressing below a minimum of 3, but
-// versions 0 to 2 (record formats before v2) are refused when used.
+// Supports reports whether version is accepted. Produce v0 to v2 are rejected but still advertised, because older
+// librdkafka versions otherwise disable compression.
 func (a API) Supports(version int16) bool {
 	if a.Key == KeyProduce && version < 3 {
 		return false
@@ -39,7 +38,7 @@ func (a API) Supports(version int16) bool {
 	return version >= a.Min && version <= a.Max
 }
 
-// Lookup returns the row of a key.
+// Lookup returns the API with the given key.
 func Lookup(key int16) (API, bool) {
 	if key == KeyQuorumPeer {
 		return quorumPeer, true
@@ -50,7 +49,7 @@ func Lookup(key int16) (API, bool) {
 	return byKey[key], true
 }
 
-// APIs returns the whole table in the order of keys.
+// APIs returns a copy of the table, sorted by key.
 func APIs() []API { return append([]API(nil), apis...) }
 
 const (
@@ -59,8 +58,7 @@ const (
 	onBoth       = ScopeBroker | ScopeController
 )
 
-// apis is the table of Apache Kafka 4.4.0. Rows that no handler is registered for are neither
-// advertised nor served.
+// apis lists the APIs of Apache Kafka 4.4.0. Those without a handler are neither advertised nor served.
 var apis = []API{
 	{0, "Produce", 0, 13, 9, onBroker},
 	{1, "Fetch", 4, 18, 12, onBoth},

@@ -1,11 +1,10 @@
-// Package golden keeps a data directory of every landed version, and opens each with the
-// newest code: records, offsets, leader epochs, commits and settings must be those that
-// were written, and every file must hold what `stele log verify` asks for.
+// Package golden tests on-disk compatibility. It opens a data directory from each released version with the current
+// code, checks records, offsets, leader epochs, committed offsets and configs, and runs `stele log verify`.
 //
-// A new version's directory is written by that version's own node:
+// Record a new version's directory with that version's code:
 //
 //	go test ./test/golden -run TestWrite -update=v0.2
 //
-// It is never written again: later code has to read it as it is. Beside them lies a directory that Apache Kafka wrote
-// (kafka/record makes one), which each version has to take over.
+// Never regenerate an existing directory. One directory was written by Apache Kafka (see kafka/record) and tests
+// takeover.
 package golden

@@ -1,4 +1,4 @@
-// Package kafka fills a node of Apache Kafka with one of everything that a node of Stele can take over, says what
-// clients see of it, and packs data directories into one file. record/ makes the golden directory of it; the interop
-// tests do the same with a live Kafka.
+// Package kafka supports takeover tests. It runs a workload against Apache Kafka, captures the client-visible state,
+// and packs data directories. The record command uses it for the golden directory, and the interop tests with a live
+// Kafka.
 package kafka

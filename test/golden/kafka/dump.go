@@ -12,9 +12,8 @@ import (
 	"strings"
 )
 
-// CompareDump compares what Apache Kafka's DumpLogSegments says of one file with what `stele log dump --records
-// --output json` says of it: entries of indexes and producer snapshots, batches, and records of internal topics with
-// every field that both show. It returns how many entries were compared.
+// CompareDump compares the output of Kafka's DumpLogSegments and `stele log dump --records --output json` for one file,
+// on all common fields. It returns the number of entries compared.
 func CompareDump(kafkas, steles []byte) (int, error) {
 	var want []fields
 	for lines := bufio.NewScanner(bytes.NewReader(kafkas)); lines.Scan(); {
@@ -51,7 +50,7 @@ type fields = map[string]any
 
 var word = regexp.MustCompile(`(\w+): (\S+)`)
 
-// kafkaLine reads one line of Kafka's, nil where it is none of an entry.
+// kafkaLine parses a line of DumpLogSegments output. It returns nil for lines that are not entries.
 func kafkaLine(line string) fields {
 	f := fields{}
 	switch {
@@ -114,7 +113,7 @@ func number(text string) any {
 	return text
 }
 
-// internal reads the key and the value of a record of an internal topic, where the tool decoded them.
+// internal parses the decoded key and value of an internal topic record, if present.
 func internal(rest string, f fields) {
 	if key, payload, ok := strings.Cut(strings.TrimPrefix(rest, "[] "), " payload: "); ok && strings.HasPrefix(key, `key: {"type":`) {
 		var k struct{ Data any }
@@ -140,8 +139,8 @@ func internal(rest string, f fields) {
 	}
 }
 
-// plain makes the two ways of showing the same record one: names without regard to capitals, and without fields that
-// have their defaults, which each shows as it likes. A member's subscription and assignment are bytes to Stele.
+// plain normalizes a decoded record: it lowercases names and drops default values. It also drops member subscriptions
+// and assignments, which Stele prints as bytes.
 func plain(v any) any {
 	switch v := v.(type) {
 	case map[string]any:
@@ -163,7 +162,7 @@ func plain(v any) any {
 	return v
 }
 
-// alias is Kafka's name of a field that Stele shows under a shorter one.
+// alias maps Kafka's field names to Stele's where they differ.
 func alias(name string) string {
 	for _, pair := range [][2]string{{"groupinstanceid", "instanceid"}, {"rebalancetimeout", "rebalancetimeoutms"}, {"sessiontimeout", "sessiontimeoutms"}} {
 		if name == pair[0] {
@@ -191,7 +190,7 @@ func isDefault(v any) bool {
 	return false
 }
 
-// steleLine brings a line of Stele's into the same form.
+// steleLine normalizes a line of Stele's dump to match kafkaLine.
 func steleLine(f fields) fields {
 	payload, ok := f["payload"].(map[string]any)
 	if !ok {

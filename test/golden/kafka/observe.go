@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Record is one record as it must come back.
+// Record is a record as seen by a consumer.
 type Record struct {
 	Offset    int64
 	Epoch     int32
@@ -23,15 +23,15 @@ type Record struct {
 	Codec     uint8    `json:",omitempty"`
 }
 
-// Partition is what clients can see of one partition.
+// Partition is the client-visible state of a partition.
 type Partition struct {
 	LogStart, End int64
 	Records       []Record
-	// Committed are the offsets that a consumer with isolation.level=read_committed gets, where there are transactions.
+	// Committed lists the offsets visible with read_committed, if the partition has transactions.
 	Committed []int64 `json:",omitempty"`
 }
 
-// Topic is what clients can see of one topic.
+// Topic is the client-visible state of a topic.
 type Topic struct {
 	ID         string
 	Configs    map[string]string `json:",omitempty"`
@@ -54,19 +54,19 @@ type Group struct {
 	Commits         []Commit `json:",omitempty"`
 }
 
-// State is all that must be the same before and after a take-over.
+// State is the client-visible state that a takeover must preserve.
 type State struct {
 	ClusterID string
 	Broker    int32
 	Topics    map[string]Topic
 	Groups    map[string]Group
-	// BrokerConfigs are the dynamic settings of the broker and of all brokers.
+	// BrokerConfigs holds the per-broker and cluster-wide dynamic configs.
 	BrokerConfigs map[string]string `json:",omitempty"`
 	Features      map[string]int16  // finalized
 	LogDirs       map[string]int64  // sizes of partitions
 }
 
-// Observe reads all that clients can see, but for topics that are internal or still empty because they are new.
+// Observe captures the client-visible state of the given groups and all non-internal topics.
 func Observe(ctx context.Context, addr string, groups ...string) (State, error) {
 	s := State{Topics: map[string]Topic{}, Groups: map[string]Group{}, BrokerConfigs: map[string]string{}, Features: map[string]int16{}, LogDirs: map[string]int64{}}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
@@ -183,7 +183,7 @@ func commits(ctx context.Context, admin *kadm.Client, name string) (out []Commit
 	return out, nil
 }
 
-// Commits are the committed offsets of a group of any kind.
+// Commits returns the committed offsets of a group of any type.
 func Commits(ctx context.Context, addr, group string) ([]Commit, error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {
@@ -218,7 +218,7 @@ func observeFeatures(ctx context.Context, cl *kgo.Client, s *State) error {
 	return nil
 }
 
-// read is every record of a partition between two offsets, and whether some belong to transactions.
+// read returns the records in [from, to) and whether any are transactional.
 func read(ctx context.Context, addr, topic string, partition int32, from, to int64, committed bool) (found []Record, transactional bool, err error) {
 	if from >= to {
 		return nil, false, nil
@@ -232,7 +232,7 @@ func read(ctx context.Context, addr, topic string, partition int32, from, to int
 		return nil, false, err
 	}
 	defer cl.Close()
-	// The last offset is a record or a marker: no topic here was compacted up to its end.
+	// This terminates because the last offset is never compacted away.
 	for next := from; next < to; {
 		fetches := cl.PollFetches(ctx)
 		if err := fetches.Err(); err != nil {
@@ -262,10 +262,10 @@ func text(b []byte) *string {
 	return &s
 }
 
-// Golden is what is known of a packed directory.
+// Golden is the expected state of a packed directory.
 type Golden struct {
 	State    State
 	Producer Producer
-	// Consumer are the commits of the group of the consumer protocol.
+	// Consumer holds the committed offsets of the KIP-848 group.
 	Consumer []Commit
 }

@@ -53,8 +53,7 @@ func Pack(dir, file string) error {
 	return os.WriteFile(file, out.Bytes(), 0o644)
 }
 
-// Unpack writes the content of a packed data directory into dir. Zeros at the end of a file, which Kafka reserves in
-// some, take no room.
+// Unpack extracts a packed data directory into dir. Trailing zeros of preallocated files are written sparsely.
 func Unpack(file, dir string) error {
 	packed, err := os.ReadFile(file)
 	if err != nil {
@@ -75,7 +74,7 @@ func Unpack(file, dir string) error {
 		}
 		name := filepath.FromSlash(strings.TrimSuffix(h.Name, "/"))
 		if !filepath.IsLocal(name) {
-			return fmt.Errorf("%s: a file named %s", file, h.Name)
+			return fmt.Errorf("%s: unsafe file name %s", file, h.Name)
 		}
 		path := filepath.Join(dir, name)
 		if h.Typeflag == tar.TypeDir {

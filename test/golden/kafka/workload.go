@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Settings are what a node of Apache Kafka needs for the workload, as name=value.
+// Settings are the Kafka broker settings for the workload, as name=value.
 var Settings = []string{
 	"offsets.topic.num.partitions=1",
 	"transaction.state.log.num.partitions=1",
@@ -29,25 +29,24 @@ var Settings = []string{
 	"super.users=User:ANONYMOUS",
 }
 
-// Groups of the workload: Classic commits and has left, Static has a static member that stays, Consumer (of the
-// consumer protocol) has commits and no members any more.
+// Groups of the workload. Classic and Consumer (KIP-848) are empty and have committed offsets. Static keeps a static
+// member.
 const (
 	Classic  = "billing"
 	Static   = "static"
 	Consumer = "modern"
 )
 
-// Producer is an idempotent producer and how far it came in topic idempotent, partition 0.
+// Producer is the state of the workload's idempotent producer in partition idempotent-0.
 type Producer struct {
 	ID    int64
 	Epoch int16
-	// Next is the sequence that comes next, LastBase and LastOffset the first sequence and offset of its last batch.
+	// Next is the next sequence. LastBase and LastOffset are the base sequence and base offset of the last batch.
 	Next, LastBase int32
 	LastOffset     int64
 }
 
-// Send sends one batch of one record per value to partition 0 of a topic as that producer, and returns the base offset
-// that the broker gave it and its error.
+// Send produces values as one batch from p to partition 0 of topic, and returns the base offset.
 func Send(ctx context.Context, cl *kgo.Client, topic string, p Producer, sequence int32, values ...string) (int64, error) {
 	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: p.ID, Epoch: p.Epoch, BaseSequence: sequence}})
 	for i, v := range values {
@@ -76,7 +75,7 @@ func Send(ctx context.Context, cl *kgo.Client, topic string, p Producer, sequenc
 	return got.BaseOffset, kerr.ErrorForCode(got.ErrorCode)
 }
 
-// Workload fills a new node, and says how far its idempotent producer came.
+// Workload populates a new node and returns the state of its idempotent producer.
 func Workload(ctx context.Context, addr string) (Producer, error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1))
 	if err != nil {
@@ -156,7 +155,7 @@ func (w workload) codecs(ctx context.Context) error {
 	return nil
 }
 
-// rolled is four segments, and its records before offset 5 deleted.
+// rolled writes four segments and deletes the records below offset 5.
 func (w workload) rolled(ctx context.Context) error {
 	for i := range 8 {
 		if err := w.write(ctx, "rolled", 0, kgo.NoCompression(), first.Add(time.Duration(i/2)*2*time.Hour), true, "a", "b", "c"); err != nil {
@@ -169,7 +168,7 @@ func (w workload) rolled(ctx context.Context) error {
 	return errors.Join(err, deleted.Error())
 }
 
-// compacted is four rounds of the same keys in segments of their own; the last two rounds are not cleaned yet.
+// compacted writes the same keys four times, each round in its own segment.
 func (w workload) compacted(ctx context.Context) error {
 	for i := range 4 {
 		if err := w.write(ctx, "compacted", 0, kgo.NoCompression(), first.Add(time.Duration(i)*2*time.Hour), true, fmt.Sprintf("round %d", i), "", fmt.Sprintf("again %d", i)); err != nil {
@@ -179,7 +178,7 @@ func (w workload) compacted(ctx context.Context) error {
 	return nil
 }
 
-// transactions commits two, aborts one, and commits a third that also commits an offset.
+// transactions commits a transaction, aborts one, and commits another.
 func (w workload) transactions(ctx context.Context) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(w.addr), kgo.TransactionalID("tx-1"), kgo.UnknownTopicRetries(-1))
 	if err != nil {
@@ -255,7 +254,7 @@ func (w workload) groups(ctx context.Context) error {
 	return LeaveConsumerGroup(ctx, w.cl, Consumer, member)
 }
 
-// JoinConsumerGroup joins a group of the consumer protocol, as a member that nothing keeps alive.
+// JoinConsumerGroup joins a KIP-848 group with a single heartbeat.
 func JoinConsumerGroup(ctx context.Context, cl *kgo.Client, group, topic string) (member string, epoch int32, err error) {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = group, "member-of-"+group, 0, 60_000
@@ -270,7 +269,7 @@ func JoinConsumerGroup(ctx context.Context, cl *kgo.Client, group, topic string)
 	return req.MemberID, resp.MemberEpoch, nil
 }
 
-// LeaveConsumerGroup takes a member out of a group of the consumer protocol.
+// LeaveConsumerGroup removes a member from a KIP-848 group.
 func LeaveConsumerGroup(ctx context.Context, cl *kgo.Client, group, member string) error {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch = group, member, -1
@@ -281,7 +280,7 @@ func LeaveConsumerGroup(ctx context.Context, cl *kgo.Client, group, member strin
 	return kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// settings leaves configurations, quotas, a credential and an access rule.
+// settings creates dynamic configs, a quota, a SCRAM credential and an ACL.
 func (w workload) settings(ctx context.Context) error {
 	alter := func(name, value string, broker ...int32) error {
 		resp, err := w.admin.AlterBrokerConfigs(ctx, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}, broker...)
@@ -300,7 +299,7 @@ func (w workload) settings(ctx context.Context) error {
 	return errors.Join(alter("message.max.bytes", "1100000"), alter("log.cleaner.threads", "2", 1), err1, err2, err3)
 }
 
-// gone is a topic with records, deleted.
+// gone writes to a topic and deletes it.
 func (w workload) gone(ctx context.Context) error {
 	if err := w.write(ctx, "gone", 0, kgo.NoCompression(), first, true, "x", "y"); err != nil {
 		return err
@@ -309,7 +308,7 @@ func (w workload) gone(ctx context.Context) error {
 	return errors.Join(err, deleted.Error())
 }
 
-// idempotent writes three batches of two as one producer.
+// idempotent writes three two-record batches from one producer.
 func (w workload) idempotent(ctx context.Context) (Producer, error) {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	resp, err := req.RequestWith(ctx, w.cl)

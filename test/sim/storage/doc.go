@@ -1,9 +1,8 @@
-// Package storage holds the simulators of one node's disks: real logs, their cleaner and their checkpoints over a file
-// system in memory that fails and loses power on purpose, and a ledger of what was promised to whom.
+// Package storage simulates one node's storage: real logs, cleaner and checkpoints on an in-memory file system with
+// injected I/O errors and power loss. A model records which writes were acknowledged and must survive.
 //
-// TestFaultAtEveryOperation goes over every file operation of a small workload with every failure that it can have.
-// TestStorageSim runs large random workloads from seeds. TestPowerLoss drops what was not synced, aimed at the moments
-// at which that is least convenient.
+// TestFaultAtEveryOperation injects every failure at every file operation of a small workload. TestStorageSim runs
+// large seeded random workloads. TestPowerLoss discards unsynced data at critical moments.
 //
-// The checker reads logs as consumers and followers do and compares with the ledger; it shares no code with them.
+// The checker reads logs as consumers and followers do and compares them with the model. It shares no code with them.
 package storage

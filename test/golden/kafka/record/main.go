@@ -1,9 +1,9 @@
-// Record makes the golden data directory of Apache Kafka that every version of Stele takes over:
+// Record generates the Apache Kafka data directory for the takeover tests:
 //
 //	go run ./test/golden/kafka/record -out test/golden/testdata/kafka-4.4.0
 //
-// It needs a JDK and Maven (test/reference). It runs a node, fills it (../workload.go), writes down what clients see
-// of it, stops it cleanly, and packs its data directory, which stays as Kafka left it: data.tar.gz and state.json.
+// It needs a JDK and Maven (test/reference). It starts Kafka, runs the workload, saves the client-visible state as
+// state.json, shuts down cleanly, and packs the unmodified directory as data.tar.gz.
 package main
 
 import (
@@ -21,7 +21,7 @@ import (
 )
 
 func main() {
-	out := flag.String("out", "", "folder to fill")
+	out := flag.String("out", "", "output directory")
 	flag.Parse()
 	if *out == "" || flag.NArg() > 0 {
 		flag.Usage()
@@ -78,7 +78,7 @@ func record(ctx context.Context, out string) error {
 	return kafka.Pack(node.Data(), filepath.Join(out, "data.tar.gz"))
 }
 
-// cleaned returns when the cleaner has been over the compacted topic.
+// cleaned waits until the compacted topic has been cleaned.
 func cleaned(ctx context.Context, node *reference.Node) error {
 	for {
 		text, err := os.ReadFile(filepath.Join(node.Data(), "cleaner-offset-checkpoint"))
@@ -87,7 +87,7 @@ func cleaned(ctx context.Context, node *reference.Node) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("the cleaner did not come to the end of compacted-0: %w", ctx.Err())
+			return fmt.Errorf("waiting for compaction of compacted-0: %w", ctx.Err())
 		case <-time.After(100 * time.Millisecond):
 		}
 	}
