@@ -139,8 +139,8 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
 		}, "sequence"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is not in it"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte { b[25]--; b[33]--; return b }, "no marker is there"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is missing"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte { b[25]--; b[33]--; return b }, "no marker at the end"},
 		{kafkas, "open-0/00000000000000000001.snapshot", func(b []byte) []byte {
 			for i := range 8 {
 				b[10+38+i] = 0xff

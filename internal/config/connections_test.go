@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// max.connections.per.ip.overrides is a list of addresses, IPv6 ones too, each with its limit; what is not is
-// refused at start.
+// max.connections.per.ip.overrides accepts IPv4 and IPv6 addresses. Invalid entries are rejected at startup.
 func TestConnectionsPerIPOverrides(t *testing.T) {
 	t.Parallel()
 	const name = "max.connections.per.ip.overrides="
@@ -27,7 +26,7 @@ func TestConnectionsPerIPOverrides(t *testing.T) {
 	}
 }
 
-// A listener whose security protocol is not configured is refused, not taken for one without protection.
+// A listener without a configured security protocol is rejected instead of defaulting to PLAINTEXT.
 func TestListenersNeedASecurityProtocol(t *testing.T) {
 	t.Parallel()
 	_, _, err := Parse(Sources{Set: []string{"listeners=INSIDE://127.0.0.1:9092,CONTROLLER://127.0.0.1:9093"}})

@@ -17,8 +17,7 @@ func entry(t *testing.T, entries []Entry, name string) Entry {
 	return Entry{}
 }
 
-// A topic's value comes from the topic, one broker, all brokers, the file, or the default, in this order,
-// and the synonyms list all of them.
+// A topic setting's precedence is topic, per-broker, cluster-wide, static, default. Its synonyms list all of them.
 func TestB105_topic_values_say_where_they_come_from(t *testing.T) {
 	t.Parallel()
 	static, _, err := Parse(Sources{File: "log.retention.hours=1\nmin.insync.replicas=2"})
@@ -82,7 +81,7 @@ func TestB107_broker_listing_hides_secrets_only(t *testing.T) {
 	}
 }
 
-// Topic overrides are refused by name, by type, by range and by the rules between values.
+// Topic overrides are validated by name, type, range and cross-setting rules.
 func TestValidateTopic(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -117,8 +116,7 @@ func TestValidateTopic(t *testing.T) {
 	}
 }
 
-// What is stored and is no value of its setting counts as not set: whoever alters broker settings at a controller
-// may store anything, and neither a read nor a restart may stumble over it.
+// An invalid value in the metadata log counts as unset, so that it cannot break a read or a restart.
 func TestStoredNonsenseCountsAsNotSet(t *testing.T) {
 	t.Parallel()
 	nonsense := map[string]string{"min.insync.replicas": "x", "log.retention.ms": "-7", "log.retention.hours": "1e99", "log.cleaner.min.cleanable.ratio": "NaN"}

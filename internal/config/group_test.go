@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// Settings of groups are held against their type, their own range, the bounds that the broker's settings give,
-// and one another.
+// Group settings are validated by type, range, broker limits and cross-setting rules.
 func TestValidateGroup(t *testing.T) {
 	t.Parallel()
 	static, _, err := Parse(Sources{Set: []string{"group.consumer.max.session.timeout.ms=90000", "group.consumer.max.heartbeat.interval.ms=80000", "group.streams.max.standby.replicas=1"}})
@@ -49,8 +48,7 @@ func TestValidateGroup(t *testing.T) {
 	}
 }
 
-// Settings of subscriptions to clients' metrics: what they cannot have is a fault of the request, what they cannot
-// hold one of the value.
+// Client metrics validation distinguishes invalid requests from invalid values.
 func TestValidateClientMetrics(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -21,7 +21,7 @@ type kafkaConfig struct {
 	Type Type `json:"configType"`
 }
 
-// kafkaConfigs reads what a real Kafka 4.4 answered to DescribeConfigs.
+// kafkaConfigs reads a DescribeConfigs response recorded from Kafka 4.4.
 func kafkaConfigs(t *testing.T, file string) []kafkaConfig {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join("../../test/reference/testdata/kafka-4.4.0/api", file))
@@ -44,7 +44,7 @@ func text(s *string) string {
 	return *s
 }
 
-// ours are the settings whose default is Stele's own.
+// ours lists the settings with a Stele-specific default.
 var ours = map[string]bool{
 	"node.id": true, "process.roles": true, "listeners": true, "controller.listener.names": true, "log.dir": true, "log.dirs": true,
 	"share.coordinator.state.topic.replication.factor": true, "share.coordinator.state.topic.min.isr": true,
@@ -56,8 +56,8 @@ var needRestart = map[string]bool{
 	"num.recovery.threads.per.data.dir": true,
 }
 
-// Every setting that Kafka lists is known, with Kafka's type, default, sensitivity and way to change it;
-// what Kafka does not list is internal, or ours.
+// Every Kafka setting is defined with the same type, default, sensitivity and update mode. All others are internal or
+// Stele-specific.
 func TestB105_every_kafka_setting_is_known(t *testing.T) {
 	t.Parallel()
 	// Kafka wrote this setting itself when it finalized eligible.leader.replicas.version.

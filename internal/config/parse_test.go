@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Java's rules for properties: comments, separators, escapes and continued lines.
+// ParseProperties follows Java's rules for comments, separators, escapes and continuations.
 func TestParseProperties(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ text, key, value string }{
@@ -38,7 +38,7 @@ func TestParseProperties(t *testing.T) {
 	}
 }
 
-// What FormatProperties writes is read back the same, whatever the keys and values hold.
+// FormatProperties and ParseProperties round-trip any keys and values.
 func TestPropertiesRoundTrip(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -110,7 +110,7 @@ func TestParseDefaults(t *testing.T) {
 	}
 }
 
-// A faulty value is refused with its source, its name, the value and what is allowed.
+// The error for an invalid value includes its source, name, value and valid range.
 func TestParseErrorsNameTheValue(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -162,7 +162,7 @@ func TestParseWarnings(t *testing.T) {
 	}
 }
 
-// No text makes the listener parser fail other than by an error, and an address is read back as written.
+// ParseListeners returns errors for invalid input and round-trips valid addresses.
 func TestParseListeners(t *testing.T) {
 	t.Parallel()
 	got, err := ParseListeners("plaintext://:9092, SSL://[::1]:9093")
@@ -177,7 +177,7 @@ func TestParseListeners(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { _, _ = ParseListeners(rapid.String().Draw(t, "text")) })
 }
 
-// A controller listener is known to others as advertised.listeners has it; clients are not told of it.
+// A controller listener uses its advertised.listeners address and is not advertised to clients.
 func TestControllersAreAdvertised(t *testing.T) {
 	t.Parallel()
 	b, _, err := Parse(Sources{Set: []string{"listeners=PLAINTEXT://:1,CONTROLLER://:2", "advertised.listeners=CONTROLLER://outside:22,PLAINTEXT://outside:11"}})

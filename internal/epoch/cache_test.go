@@ -19,7 +19,7 @@ func cache(t *testing.T, pairs ...int64) Cache {
 	return c
 }
 
-// One running cache takes every kind of assignment; only real changes are reported as changes.
+// Assign handles each kind of new entry and reports only real changes.
 func TestEpochVectorsAssign(t *testing.T) {
 	t.Parallel()
 	var c Cache
@@ -55,7 +55,7 @@ func TestEpochVectorsAssign(t *testing.T) {
 	}
 }
 
-// Cutting at either end keeps exactly the epochs that still have offsets, and clamps the one that is cut.
+// Truncating at either end keeps the epochs that still have offsets and clamps the boundary epoch.
 func TestEpochVectorsTruncation(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 6, 3, 8, 4, 11)
@@ -75,7 +75,7 @@ func TestEpochVectorsTruncation(t *testing.T) {
 	}
 }
 
-// Lookups by epoch, by offset and by range on a cache with gaps give the tabled answers, unknown being -1 or none.
+// Lookups by epoch, offset and range return the expected results for a cache with gaps.
 func TestEpochVectorsLookup(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 20, 3, 35, 6, 50, 7, 80)
@@ -106,7 +106,7 @@ func TestEpochVectorsLookup(t *testing.T) {
 	}
 }
 
-// Whatever is assigned and cut, in any order, the entries strictly rise in both fields and no older value changes.
+// After any assignments and truncations, entries strictly increase and earlier Cache values are unchanged.
 func TestCacheAlwaysRises(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// The file holds what the format says, byte for byte, and reads back as the same value.
+// The checkpoint matches Kafka's format byte for byte and round-trips.
 func TestCheckpointFormat(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 20, 3, 35, 6, 50, 7, 80)
@@ -30,7 +30,7 @@ func TestCheckpointFormat(t *testing.T) {
 	}
 }
 
-// Damaged content is refused with its line, an empty file is an empty cache.
+// Corrupt content is rejected with its line number. An empty file is an empty cache.
 func TestCheckpointDamage(t *testing.T) {
 	t.Parallel()
 	for in, ok := range map[string]bool{
@@ -66,7 +66,7 @@ func TestCheckpointWriteFails(t *testing.T) {
 	}
 }
 
-// Any bytes either parse into a cache that formats and parses to itself, or are a *CorruptError.
+// Arbitrary bytes either round-trip or return *CorruptError.
 func FuzzCheckpoint(f *testing.F) {
 	f.Add([]byte("0\n2\n2 20\n3 35\n"))
 	f.Add([]byte("0\n1\n"))

@@ -18,19 +18,19 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// onFault puts a fault file system between the log and its memory.
+// onFault wraps the tester's file system for fault injection.
 func (x *tester) onFault() *vfs.Fault {
 	f := vfs.NewFault(x.mem)
 	x.fs = f
 	return f
 }
 
-// Readers that ask for the largest timestamp, for times, and apply retention, while a writer with alternating
-// timestamps rolls all the time, see neither an error nor an answer that falls.
+// Timestamp lookups and retention run while a writer with alternating timestamps rolls constantly. No call fails and
+// the max timestamp never decreases.
 func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1200, IndexIntervalBytes: 100, RetentionBytes: 2500, RetentionMs: -1})
-	rolled := make(chan *View, 4) // as a roll has published them, before the batch that made it
+	rolled := make(chan *View, 4) // views published by a roll, before its triggering batch
 	x.open(func(o *Options) {
 		o.OnEvent = func(e Event) {
 			if e.Kind != EventSegmentRolled {
@@ -93,7 +93,7 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 			ts -= 100
 		}
 		x.append(batch(1, 120, ts))
-		// One more reader takes its steps where they hurt: it looks at what a roll has published when the batch is there.
+		// One reader forces the worst interleaving: it uses a roll's view after the next batch is appended.
 		v := x.log.View()
 		f, ok, err := v.MaxTimestamp(v.EndOffset)
 		v.Release()
@@ -130,8 +130,8 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 	}
 }
 
-// Just after a roll a reader of the largest timestamp stands still on its first step while two batches come, the
-// second one earlier than the first: nothing is lost, and nothing refuses.
+// A max timestamp reader pauses just after a roll while two batches with decreasing timestamps arrive. Both appends
+// succeed and the max is preserved.
 func TestA2_reader_across_a_roll(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 1, SegmentBytes: 2400})
@@ -158,7 +158,7 @@ func TestA2_reader_across_a_roll(t *testing.T) {
 	}
 }
 
-// An index file that cannot be written neither fails a produce nor moves an offset, and lookups go on.
+// A failed index write does not fail the produce, shift offsets or break lookups.
 func TestA3_index_write_fails(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 2000, IndexIntervalBytes: 100})
@@ -189,7 +189,7 @@ func TestA3_index_write_fails(t *testing.T) {
 	check()
 }
 
-// A panic in the middle of an append leaves the log as it was: the bytes are gone, the next batch gets the offset.
+// A panic during an append rolls back its bytes, and the next batch gets its offset.
 func TestA4_panic_during_an_append(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -210,8 +210,8 @@ func TestA4_panic_during_an_append(t *testing.T) {
 	}
 }
 
-// A4 with the panic behind the bytes: an index that panics takes nothing back and gives no offset again, the next batch follows;
-// where it strikes in a roll the log may end, and no offset is given again either.
+// A4 with a panic in an index write, after the batch is stored: nothing is rolled back and no offset is reused. A panic
+// during a roll may fail the log.
 func TestA4_index_panics_behind_the_bytes(t *testing.T) {
 	t.Parallel()
 	for file, kind := range map[string]vfs.OpKind{indexName(0): vfs.OpWrite, timeName(0): vfs.OpWrite, ".log": vfs.OpCreate, ".snapshot": vfs.OpCreate} {
@@ -255,8 +255,8 @@ func TestA4_index_panics_behind_the_bytes(t *testing.T) {
 	}
 }
 
-// The disk is full after 137 of a batch's bytes: the produce fails, the file is cut back and that is synced, and
-// once there is room again the offset is given to the next batch, once.
+// The disk fills after 137 bytes of a batch. The append fails and is durably rolled back, and the next successful batch
+// gets its offset.
 func TestA5_disk_full(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -285,7 +285,7 @@ func TestA5_disk_full(t *testing.T) {
 	}
 }
 
-// When the cut fails too the directory is offline: no more appends, and after a restart the log ends where it did.
+// If the rollback also fails, the directory goes offline. After a restart the log end offset is unchanged.
 func TestA6_cut_fails(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []vfs.OpKind{vfs.OpTruncate, vfs.OpSync} {
@@ -318,7 +318,7 @@ func TestA6_cut_fails(t *testing.T) {
 	}
 }
 
-// A failed batch never comes back at an offset that another one was given since, whatever a crash keeps.
+// No crash resurrects a failed batch at an offset that has been reused.
 func TestA9_failed_batch_stays_dead(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(50) {
@@ -345,8 +345,8 @@ func TestA9_failed_batch_stays_dead(t *testing.T) {
 	}
 }
 
-// At each single file operation of an append that rolls a failure leaves strictly rising offsets and an end offset
-// that agrees with the bytes, and a follower that replays the log agrees.
+// A failure at any file operation of a rolling append leaves increasing offsets and a log end offset that matches the
+// data, also on a follower.
 func TestA10_every_operation_fails(t *testing.T) {
 	t.Parallel()
 	for _, how := range []error{syscall.ENOSPC, syscall.EIO} {
@@ -389,7 +389,7 @@ func TestA10_every_operation_fails(t *testing.T) {
 	}
 }
 
-// When the epoch checkpoint cannot be synced nothing is written, and the epoch is not kept.
+// If the epoch checkpoint cannot be synced, neither the batch nor its epoch is stored.
 func TestA11_epoch_sync_fails(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -409,7 +409,7 @@ func TestA11_epoch_sync_fails(t *testing.T) {
 	}
 }
 
-// Each row of the roll table.
+// Each roll condition triggers a roll at its threshold.
 func TestS031_when_segments_roll(t *testing.T) {
 	t.Parallel()
 	hour := int64(3600000)
@@ -490,8 +490,8 @@ func TestS032_idle_segment(t *testing.T) {
 	}
 }
 
-// A follower keeps offsets and epochs as they come, ignores batches of newer epochs than it asked for, and refuses
-// overlaps, falling epochs and damage without storing anything.
+// A follower preserves offsets and epochs and ignores batches above its leader epoch. It rejects overlaps, decreasing
+// epochs and corruption without storing anything.
 func TestFollowerAppend(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1000}).open()
@@ -531,7 +531,7 @@ func TestFollowerAppend(t *testing.T) {
 	if x.leo() != 30 {
 		t.Fatalf("end %d", x.leo())
 	}
-	// Gaps, as compaction leaves them, are followed; a batch larger than a segment gets one of its own.
+	// Compaction gaps are accepted, and a batch larger than segment.bytes gets its own segment.
 	big := exactly(5000, ts0)
 	big.SetBaseOffset(95)
 	big.SetPartitionLeaderEpoch(6)
@@ -543,7 +543,7 @@ func TestFollowerAppend(t *testing.T) {
 	}
 }
 
-// The quorum's entries are stored byte for byte, several epochs in one append, only at the exact end offset.
+// Quorum appends are stored unchanged, may span epochs, and must start exactly at the log end offset.
 func TestQuorumAppend(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -590,8 +590,7 @@ func TestQuorumAppend(t *testing.T) {
 	}
 }
 
-// With flush.messages=1 every acknowledged batch survives the loss of all that was not synced; without, what is
-// lost is a tail.
+// With flush.messages=1 every acknowledged batch survives power loss. Otherwise only a suffix is lost.
 func TestS040_flush_messages(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(30) {
@@ -628,8 +627,8 @@ func TestS040_flush_messages(t *testing.T) {
 	}
 }
 
-// On a full disk produce is refused and may be tried again, reads and retention go on, and a log opens; the directory
-// stays online, and with room appends go on at the right offset.
+// On a full disk, appends fail with a retriable error while reads, retention and Open work. The directory stays online,
+// and appends resume at the right offset.
 func TestB086_full_disk(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 500, IndexIntervalBytes: 100, RetentionBytes: 500, RetentionMs: -1})

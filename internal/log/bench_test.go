@@ -41,9 +41,9 @@ func BenchmarkAppend(b *testing.B) {
 	}
 }
 
-const record0 = -1 // no timestamp: old batches pass whatever the clock says
+const record0 = -1 // no timestamp, so timestamp limits do not apply
 
-// A fetch of 64 KiB at a random place: view, lookup, pread.
+// A 64 KiB fetch at a random offset: view, index lookup and pread.
 func BenchmarkRead(b *testing.B) {
 	for _, size := range []int{200, 16 << 10} {
 		b.Run(fmt.Sprintf("batch=%d", size), func(b *testing.B) {

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// BenchmarkCompaction is one pass over 128 MiB of batches of 16 KiB with values of 512 bytes, of which a fifth is left.
+// BenchmarkCompaction compacts 128 MiB of 16 KiB batches with 512-byte values. A fifth of the records survive.
 func BenchmarkCompaction(b *testing.B) {
 	for _, codec := range []record.Codec{record.None, record.LZ4, record.Zstd, record.Snappy, record.Gzip} {
 		b.Run(codec.String(), func(b *testing.B) { compaction(b, codec) })
@@ -19,7 +19,7 @@ func BenchmarkCompaction(b *testing.B) {
 
 func compaction(b *testing.B, codec record.Codec) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	values := make([][]byte, 256) // about half of which can be compressed
+	values := make([][]byte, 256) // about 50% compressible
 	for i := range values {
 		for len(values[i]) < 512 {
 			values[i] = fmt.Appendf(values[i], "%q:%x,", []string{"account", "balance", "customer", "latency", "session"}[rng.IntN(5)], rng.Uint64())

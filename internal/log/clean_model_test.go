@@ -16,7 +16,7 @@ import (
 
 const modelRetention = 1000 * time.Millisecond
 
-// cleanModel is all that ever was in a compacted log, and what must be left of it.
+// cleanModel records a compacted log's full history, to derive which records must survive.
 type cleanModel struct {
 	t *rapid.T
 	x *tester
@@ -26,11 +26,11 @@ type cleanModel struct {
 	aborted  map[int64]bool         // by base offset of a data batch
 	open     map[int64][]int64      // base offsets of batches whose transaction is open, by producer
 	sequence map[int64]int32
-	last     map[int64]record.Batch // of each idempotent producer
-	covered  map[int64]time.Time    // when a pass may first have covered the tombstone at an offset
-	horizon  map[int64]time.Time    // when one did so for certain
-	reached  int64                  // below it some pass may have dropped what is superseded
-	cleaned  int64                  // the checkpoint as it is on disk
+	last     map[int64]record.Batch // last batch of each idempotent producer
+	covered  map[int64]time.Time    // earliest time a pass may have seen each tombstone
+	horizon  map[int64]time.Time    // time a pass definitely saw it
+	reached  int64                  // superseded records below this may be gone
+	cleaned  int64                  // persisted cleaner checkpoint
 	point    int64
 	epoch    int32
 }
@@ -45,7 +45,7 @@ func (m *cleanModel) append(b record.Batch) int64 {
 	return info.BaseOffset
 }
 
-// uncompacted is how keyless records can have come into the log: before it was compacted.
+// uncompacted temporarily disables compaction, so that records without keys can be appended.
 func (m *cleanModel) uncompacted() (back func()) {
 	c := m.x.cfg
 	c.Cleanup = CleanupDelete
@@ -53,7 +53,7 @@ func (m *cleanModel) uncompacted() (back func()) {
 	return func() { m.x.log.SetConfig(m.x.cfg) }
 }
 
-// note keeps the batch as it is in the log.
+// note adds an appended batch to the model.
 func (m *cleanModel) note(b record.Batch, base int64) {
 	b = b.Clone()
 	b.SetBaseOffset(base)
@@ -73,7 +73,7 @@ func (m *cleanModel) records() (batch record.BuilderOptions, list []kv) {
 	return record.BuilderOptions{Codec: rapid.SampledFrom([]record.Codec{record.None, record.None, record.LZ4, record.Snappy}).Draw(m.t, "codec")}, list
 }
 
-// table is what a reader ends up with who reads all that ever was, in the order of offsets.
+// table returns the latest committed value of each key in the full history.
 func (m *cleanModel) table() map[string]string {
 	out := map[string]string{}
 	for _, base := range slices.Sorted(maps.Keys(m.batches)) {
@@ -129,7 +129,7 @@ func (m *cleanModel) end(pid int64) {
 	delete(m.open, pid)
 }
 
-// pass cleans, and now and then the machine dies on the way.
+// pass runs a compaction pass, sometimes with a crash.
 func (m *cleanModel) pass() {
 	d, _, err := m.x.log.Dirtiness(m.x.now)
 	if err != nil {
@@ -200,8 +200,8 @@ func (m *cleanModel) restart() {
 	m.check("after a restart")
 }
 
-// cover notes when a pass up to end first saw the tombstones that are whole batches below it. certain is false when
-// nobody knows how far the pass has come.
+// cover records when a pass first saw the tombstones in batches below end. certain is false if the pass was
+// interrupted.
 func (m *cleanModel) cover(end int64, certain bool) {
 	m.reached = max(m.reached, end)
 	for base, b := range m.batches {
@@ -219,7 +219,7 @@ func (m *cleanModel) cover(end int64, certain bool) {
 	}
 }
 
-// inLog walks the batches that are there.
+// inLog calls fn for each batch in the log.
 func (m *cleanModel) inLog(fn func(b record.Batch)) {
 	v := m.x.log.View()
 	defer v.Release()
@@ -243,13 +243,13 @@ func (m *cleanModel) inLog(fn func(b record.Batch)) {
 	}
 }
 
-// check holds the log to what never changes: the table of committed values, whatever is left being as it was written,
-// markers as long as there is something of their transaction, and producers' last sequences.
+// check verifies that committed values, surviving records and producers' last sequences are unchanged, and that
+// transactions with data keep their markers.
 func (m *cleanModel) check(when string) {
 	if got, want := m.x.table(), m.table(); !maps.Equal(got, want) {
 		m.t.Fatalf("%s: %v, want %v", when, got, want)
 	}
-	unended := map[int64]int64{} // by producer, the first batch without a marker behind it
+	unended := map[int64]int64{} // each producer's first batch not followed by a marker
 	m.inLog(func(b record.Batch) {
 		was := m.batches[b.BaseOffset()]
 		if was == nil || was.LastOffset() != b.LastOffset() || was.PartitionLeaderEpoch() != b.PartitionLeaderEpoch() || was.ProducerID() != b.ProducerID() ||
@@ -288,7 +288,7 @@ func (m *cleanModel) check(when string) {
 	}
 }
 
-// checkCompacted holds what a pass has gone over to what compaction promises.
+// checkCompacted verifies the compaction guarantees for the range of a pass.
 func (m *cleanModel) checkCompacted(r CleanResult, d Dirtiness) {
 	newest, superseded := map[string]int64{}, map[string]int64{}
 	for base, b := range m.batches {
@@ -354,10 +354,9 @@ func (m *cleanModel) checkCompacted(r CleanResult, d Dirtiness) {
 	}
 }
 
-// Random batches (keyed, keyless, null, compressed, idempotent, transactional), passes with maps of any size, crashes in
-// the middle of them and restarts: the last committed value of a key never changes, offsets rise, no aborted record comes
-// back, the log's end stays, tombstones can be read for delete.retention.ms after the pass that first covered them, and
-// retries stay duplicates.
+// Compaction preserves its invariants under random batches, offset map sizes, crashes and restarts. Each key keeps its
+// last committed value, offsets increase, aborted records stay hidden, the log end offset is unchanged, tombstones last
+// for delete.retention.ms, and retries remain duplicates.
 func TestS070_compaction_property(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {

@@ -43,7 +43,7 @@ func producerOptions(id int64, seq int32) *record.Producer {
 	return &record.Producer{ID: id, BaseSequence: seq}
 }
 
-// pass cleans once, whatever the ratio.
+// pass compacts once, regardless of the dirty ratio.
 func (x *tester) pass(change ...func(*cleanOptions)) (CleanResult, error) {
 	x.t.Helper()
 	d, _, err := x.log.Dirtiness(x.now)
@@ -66,7 +66,7 @@ func (x *tester) mustPass(change ...func(*cleanOptions)) CleanResult {
 	return r
 }
 
-// batches describes all batches of the log but those of the active segment that are beyond end.
+// batches returns a text description of the log's batches.
 func (x *tester) batches() []string {
 	x.t.Helper()
 	v := x.log.View()
@@ -112,7 +112,7 @@ func (x *tester) batches() []string {
 	return out
 }
 
-// batchAt is the batch that begins at an offset.
+// batchAt returns the batch with the given base offset.
 func (x *tester) batchAt(offset int64) record.Batch {
 	x.t.Helper()
 	v := x.log.View()
@@ -138,8 +138,8 @@ func compact(c Config) Config {
 	return c
 }
 
-// The worked example: records, tombstones, an aborted transaction and idempotent producers over four passes, down to
-// attributes, timestamps, the transaction index and the checkpoint.
+// Four passes over records, tombstones, an aborted transaction and idempotent producers yield the expected attributes,
+// timestamps, transaction index and checkpoint.
 func TestS066_example(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{DeleteRetentionMs: 1000, SegmentBytes: 1 << 20}))
@@ -169,7 +169,7 @@ func TestS066_example(t *testing.T) {
 	x.append(keyed(200, plain, kv{"k6", "i"}))
 	x.append(keyed(210, plain, kv{"k3", "j"}))
 	x.append(keyed(220, plain, kv{"k1", "m"}))
-	// The active segment of the example begins with 10: 10-12 come after the first pass there, and change nothing in it.
+	// Offsets 10 to 12 are in the active segment and do not affect the first pass.
 
 	x.now = time.UnixMilli(10000)
 	x.mustPass()
@@ -196,7 +196,7 @@ func TestS066_example(t *testing.T) {
 		t.Errorf("checkpoint %d", got)
 	}
 
-	// What is left of pid 9's batch is its header, and its marker is as it was.
+	// Producer 9 keeps an empty batch and its unchanged marker.
 	emptied := x.batchAt(6)
 	if emptied.Attributes() != 0x10 || emptied.BaseTimestamp() != -1 || emptied.MaxTimestamp() != 160 || emptied.ProducerID() != 9 || emptied.ProducerEpoch() != 0 ||
 		emptied.BaseSequence() != 0 || emptied.LastOffsetDelta() != 0 || emptied.Count() != 0 || emptied.Length() != record.HeaderSize || emptied.VerifyCRC() != nil {
@@ -224,7 +224,7 @@ func TestS066_example(t *testing.T) {
 
 	roll()
 	x.log.mu.Lock()
-	delete(x.log.producers.ByID, 9) // it expired
+	delete(x.log.producers.ByID, 9) // simulate expiration
 	x.log.mu.Unlock()
 	x.now = time.UnixMilli(20000)
 	x.mustPass()
@@ -283,8 +283,8 @@ func TestS066_example(t *testing.T) {
 	retry("retry after a restart")
 }
 
-// The ratio alone decides, and strictly; a log that is overdue is cleaned below it; what is younger than the minimum
-// lag, or at or above an open transaction, stays.
+// A log is cleaned if it strictly exceeds the dirty ratio or is overdue. Records within min.compaction.lag.ms or at or
+// above an open transaction are kept.
 func TestS067_what_is_cleaned(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -339,7 +339,7 @@ func TestS067_what_is_cleaned(t *testing.T) {
 				t.Errorf("after %d ms: overdue %t, %v", at, d.Overdue, err)
 			}
 		}
-		// The earliest of all dirty segments counts, wherever it lies; those without a time do not.
+		// The oldest dirty segment counts, at any position. Segments without timestamps are ignored.
 		y := newTester(t, compact(Config{SegmentBytes: 300, MaxCompactionLagMs: 10_000})).open()
 		for _, ts := range []int64{record.NoTimestamp, ts0 + 8_000, ts0, ts0 + 9_000} {
 			y.append(exactlyKeyed(200, ts, "a"))
@@ -380,8 +380,8 @@ func exactlyKeyed(size int, ts int64, key string) record.Batch {
 	return keyed(ts, record.BuilderOptions{}, kv{key, strings.Repeat("x", size-record.HeaderSize-10-len(key))})
 }
 
-// With a map for three keys a pass ends inside a segment, at the first key too many; further passes finish, and the
-// result is that of one pass with room.
+// With a three-key offset map, a pass stops mid-segment at the fourth key. Further passes reach the same result as one
+// pass with a large map.
 func TestS068_map_full(t *testing.T) {
 	t.Parallel()
 	make := func() *tester {
@@ -419,7 +419,7 @@ func TestS068_map_full(t *testing.T) {
 	}
 }
 
-// table is what a reader of the whole log ends up with: the last value of each key, as a read_committed consumer sees it.
+// table returns the last value of each key, as seen with read_committed.
 func (x *tester) table() map[string]string {
 	x.t.Helper()
 	v := x.log.View()
@@ -458,8 +458,8 @@ func (x *tester) table() map[string]string {
 	return out
 }
 
-// A damaged batch ends compaction of its partition, with the offset; other partitions go on, and so do appends and
-// reads elsewhere in it. The next process tries again.
+// A corrupt batch marks its partition uncleanable until restart and reports the offset. Appends, other reads and other
+// partitions are unaffected.
 func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
@@ -521,8 +521,8 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 	}
 }
 
-// Markers go by their transactions, never by keys: a user's key with the bytes of a marker's key means nothing to them.
-// After two passes exactly the last committed values are left.
+// A record key with the same bytes as a marker's key does not supersede markers. After two passes only the last
+// committed values remain.
 func TestB078_markers_are_not_keys(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 400, DeleteRetentionMs: 1000})).open()
@@ -548,7 +548,7 @@ func TestB078_markers_are_not_keys(t *testing.T) {
 			t.Errorf("%v, want %v", got, want)
 		}
 		hidden(t, x, "compacted")
-		// Whatever is left of a transaction has its marker behind it.
+		// Every transaction with surviving data still has its marker.
 		open := map[int64]int64{}
 		v := x.log.View()
 		for _, b := range readAll(t, v) {
@@ -566,13 +566,13 @@ func TestB078_markers_are_not_keys(t *testing.T) {
 	}
 }
 
-// A tombstone can be read for delete.retention.ms from the pass that first covered it, then it goes, and the key never
-// comes back, not over a restart either.
+// A tombstone stays readable for delete.retention.ms after the first pass over it. After its removal the key stays
+// deleted, also across a restart.
 func TestB080_tombstones(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 200, DeleteRetentionMs: 5000})).open()
 	for _, r := range []kv{{"a", "1"}, {"b", "1"}, {"a", "-"}} {
-		x.append(keyed(ts0-1_000_000, record.BuilderOptions{}, r)) // long before
+		x.append(keyed(ts0-1_000_000, record.BuilderOptions{}, r)) // old timestamp
 	}
 	more := func() { x.append(exactlyKeyed(190, ts0, "f")); x.append(exactlyKeyed(190, ts0, "f")) }
 	has := func() bool {
@@ -603,7 +603,7 @@ func TestB080_tombstones(t *testing.T) {
 	}
 }
 
-// A log start inside a segment does not stop compaction: what is dirty begins there.
+// If the log start offset is inside a segment, the dirty range starts there.
 func TestB082_log_start_inside_a_segment(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Cleanup: CleanupCompactDelete, SegmentBytes: 100_000}).open()
@@ -628,8 +628,8 @@ func TestB082_log_start_inside_a_segment(t *testing.T) {
 	}
 }
 
-// At every file operation of a pass the machine dies, in each way it can: what opens has the same last value of every
-// key, the same end, and offsets that rise.
+// Any kind of crash at any file operation of a pass preserves each key's last value, the log end offset and offset
+// order.
 func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 	t.Parallel()
 	points := 0
@@ -654,7 +654,7 @@ func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 			for seed := range uint64(2) {
 				images = append(images, x.fork(vfs.LoseSome, seed))
 			}
-			for seed := range uint64(4) { // a file system that does not keep renames in order
+			for seed := range uint64(4) { // the file system reorders renames
 				images = append(images, x.fork(vfs.LoseAny, seed))
 			}
 			images = append(images, x.fork(vfs.LoseNothing, 0), x.fork(vfs.LoseUnsynced, 0))
@@ -688,8 +688,7 @@ func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 	t.Logf("%d crash images", points)
 }
 
-// At every file operation of a pass the disk refuses: the log is as before or as after, and a full disk costs no more
-// than that pass.
+// An I/O error at any file operation of a pass leaves the old or the compacted log. A full disk only fails that pass.
 func TestCleanOnADiskThatFails(t *testing.T) {
 	t.Parallel()
 	for n, more := 0, true; more; n++ {
@@ -730,8 +729,7 @@ func TestCleanOnADiskThatFails(t *testing.T) {
 	}
 }
 
-// A truncation, a deletion of the oldest segments, or the end of compaction while a pass is under way: the pass gives
-// up and changes nothing.
+// Concurrent truncation, retention or disabling compaction aborts a pass without changes.
 func TestCleanGivesUp(t *testing.T) {
 	t.Parallel()
 	for name, disturb := range map[string]func(x *tester) error{
@@ -798,8 +796,7 @@ func TestCleanGivesUp(t *testing.T) {
 	}
 }
 
-// A reader that holds a view from before a pass reads the same bytes as before, and one after it goes on at the next
-// batch after a gap.
+// A view from before a pass still reads the original bytes. A later view skips gaps to the next batch.
 func TestCleanUnderReaders(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 400})).open()
@@ -819,7 +816,7 @@ func TestCleanUnderReaders(t *testing.T) {
 	was = slices.Clone(was)
 	x.mustPass()
 	x.now = x.now.Add(time.Hour)
-	if _, err := x.log.Retain(x.now); err != nil { // deletes the files that the pass put aside
+	if _, err := x.log.Retain(x.now); err != nil { // deletes the replaced segments
 		t.Fatal(err)
 	}
 	again, err := d.ReadAll(nil)
@@ -840,7 +837,7 @@ func TestCleanUnderReaders(t *testing.T) {
 	}
 }
 
-// The throttle counts what is read and written, of all threads together.
+// The throttle covers the reads and writes of all threads together.
 func TestCleanerThrottle(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
@@ -859,8 +856,8 @@ func TestCleanerThrottle(t *testing.T) {
 	}
 }
 
-// What compression makes larger than a segment can be goes to a second one, and so does what lies too far from the
-// first one's base. Both take the place of the old ones together.
+// Cleaner output that overflows a segment's size or relative offsets continues in a second segment. Both are swapped in
+// together.
 func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 700})).open()
@@ -918,8 +915,8 @@ func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 	}
 }
 
-// The machine dies at every file operation of a swap whose output takes several segments, on a file system that keeps renames in
-// order and on one that does not: all records are there, before or after, and nothing is left over.
+// A crash at any file operation of a multi-segment swap loses no record and leaves no temporary file, even if renames
+// are reordered.
 func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 	t.Parallel()
 	for n, more := 0, true; more; n++ {
@@ -935,7 +932,7 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 		want, end := x.table(), x.leo()
 		v := x.log.View()
 		old := v.list.segs[:2]
-		w := &cleanedWriter{l: x.log, dir: x.dir, limit: 650} // 0-2, 3-5, 6-7 and so on, across the borders of the old ones
+		w := &cleanedWriter{l: x.log, dir: x.dir, limit: 650} // 0-2, 3-5, 6-7, ...: not aligned with the old segments
 		if err := w.next(0); err != nil {
 			t.Fatal(err)
 		}
@@ -982,8 +979,7 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 	}
 }
 
-// What compaction leaves is as old as what it was made of: records without timestamps age by the time of their file, and a pass does
-// not make them young again.
+// Compaction preserves segment modification times, which retention uses for records without timestamps.
 func TestCompactionKeepsTheTimeOfFiles(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Cleanup: CleanupCompactDelete, SegmentBytes: 500, RetentionMs: 10_000}).open()
@@ -1005,8 +1001,7 @@ func TestCompactionKeepsTheTimeOfFiles(t *testing.T) {
 	}
 }
 
-// A truncation takes away the records for whose sake others were to go, in segments that it does not touch: the pass gives up, and
-// the others stay.
+// If a truncation removes the records that supersede others, the pass aborts and the older records survive.
 func TestCleanGivesUpWhenNewerRecordsAreCutOff(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 450})).open()
@@ -1017,7 +1012,7 @@ func TestCleanGivesUpWhenNewerRecordsAreCutOff(t *testing.T) {
 	looked := 0
 	_, err := x.pass(func(o *cleanOptions) {
 		o.throttle = func(int) error {
-			if looked++; looked == 9 { // the keys are known, the first segment is being rewritten
+			if looked++; looked == 9 { // the map is built and the first segment is being rewritten
 				if err := x.log.TruncateTo(4, "test"); err != nil {
 					t.Error(err)
 				}
@@ -1034,7 +1029,7 @@ func TestCleanGivesUpWhenNewerRecordsAreCutOff(t *testing.T) {
 	}
 }
 
-// What a truncation takes away is no longer clean when other records come in its place.
+// Truncation lowers the cleaner checkpoint, so that new records at those offsets are dirty.
 func TestTruncationMovesTheCleanersCheckpoint(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 300})).open()
@@ -1062,8 +1057,8 @@ func TestTruncationMovesTheCleanersCheckpoint(t *testing.T) {
 	}
 }
 
-// Before a log is compacted its sealed segments are on disk, and the checkpoint of recovery points says so: a gap that
-// compaction leaves is not what a crash has lost, even if the topic is no longer compacted by the time of the crash.
+// The cleaner flushes and checkpoints the recovery point first, so recovery does not treat compaction gaps as data
+// loss, even if compaction was disabled since.
 func TestCompactedGapsAreNotLosses(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
@@ -1102,12 +1097,12 @@ func TestCompactedGapsAreNotLosses(t *testing.T) {
 	}
 }
 
-// Of several logs the dirtiest is cleaned first, each once, and none again until more has come.
+// Logs are cleaned dirtiest first, and not again until they get new data.
 func TestTheDirtiestLogIsCleanedFirst(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
 	defer b.stop()
-	for p, batches := range []int{4, 12, 8} { // after each has been cleaned up to its fourth
+	for p, batches := range []int{4, 12, 8} { // each log is clean up to its fourth batch
 		l, err := b.dirs.Create(kafka.TopicPartition{Topic: "t", Partition: int32(p)}, topicID, compact(Config{SegmentBytes: 300, MinCleanableRatio: 0.01}), "", true)
 		if err != nil {
 			t.Fatal(err)

@@ -8,14 +8,13 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// At every single file operation of a roll, a truncation, a new start, retention and a stop the machine dies, in the
-// three ways it can: what opens again is a prefix of the log before or of the log after, holds all that was synced
-// and stays, and takes the next append at its end (P8).
+// A crash at any file operation of a roll, truncation, full truncation, retention or shutdown leaves a prefix of the
+// old or new log. Synced data survives and appends continue at the end (P8).
 func TestCrashAtEveryOperation(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		act func(x *tester) error
-		// durable is what must be left in any case: offsets below it, from start on.
+		// The offsets [start, durable) must survive any crash.
 		start, durable int64
 	}{
 		"roll": {func(x *tester) error {
@@ -44,7 +43,7 @@ func TestCrashAtEveryOperation(t *testing.T) {
 	}
 }
 
-// crashAt runs act and looks at what a crash before its n-th operation leaves; false when act has fewer.
+// crashAt runs act and verifies a crash before its n-th operation. It returns false if act has fewer operations.
 func crashAt(t *testing.T, n int, act func(*tester) error, start, durable int64) bool {
 	x := newTester(t, Config{SegmentBytes: 650, IndexIntervalBytes: 100, RetentionMs: 1000})
 	f := x.onFault()

@@ -293,6 +293,8 @@ func (d *Dirs) foundPositions(ld *logDir) error {
 
 // Online returns the paths of the online directories.
 func (d *Dirs) Online() []string { return d.list(func(ld *logDir) bool { return ld.failure() == nil }) }
+
+// Offline returns the paths of the offline directories.
 func (d *Dirs) Offline() []string {
 	return d.list(func(ld *logDir) bool { return ld.failure() != nil })
 }

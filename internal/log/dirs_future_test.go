@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// move copies l to the directory at path, and returns the log that has taken its place.
+// move moves l to the directory at path and returns the promoted log.
 func (b *broker) move(l *Log, path string) (moved *Log) {
 	b.t.Helper()
 	v := l.View()
@@ -27,7 +27,7 @@ func (b *broker) move(l *Log, path string) (moved *Log) {
 	return moved
 }
 
-// P11: all five batches that a producer may have on their way are recognised after a move, not only the last.
+// P11: retries of all five in-flight batches are detected as duplicates after a directory move.
 func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
 	b := newBroker(t, "/d1", "/d2").start()
 	defer b.stop()
@@ -43,7 +43,7 @@ func TestRetriesAreRecognisedAfterAMove(t *testing.T) {
 	}
 }
 
-// The checkpoints are written while a copy takes its log's place: records that were deleted do not come back with a kill.
+// A checkpoint written during a promotion keeps the log start offset, so deleted records do not reappear after a kill.
 func TestACheckpointDuringAPromotionKeepsTheLogStart(t *testing.T) {
 	b := newBroker(t, "/d1", "/d2")
 	fault := vfs.NewFault(b.mem)

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// fillingDirs are the log directories of a node whose volumes are as full as the test says.
+// fillingDirs returns log directories whose reported free space the test controls.
 func fillingDirs(t *testing.T, limits diskspace.Limits, paths ...string) (*broker, *Dirs, *vfs.Fault) {
 	t.Helper()
 	x := newBroker(t, paths...)
@@ -57,9 +57,9 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 	return info
 }
 
-// TestE072_reserve_refuses_clients_alone: with free space down to the reserve a client's write is refused and said to be
-// a full disk, while the coordinators', reads, deletes and retention go on and nothing is offline; freed space brings
-// writes back by itself; the offsets have no gap.
+// TestE072_reserve_rejects_only_clients: at the reserve, client writes fail with a disk-full error. Coordinator writes,
+// reads, deletes and retention continue, and the directory stays online. Writes resume without an offset gap when space
+// is freed.
 func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
@@ -75,7 +75,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	fault.SetUsage("/a", 1<<30, 12000)
 	x.now = x.now.Add(2 * time.Second)
 	d.CheckDiskSpace(x.now)
-	// 2000 bytes are above the reserve: no look at the volume is due, yet what was written since counts.
+	// 2000 bytes are free above the reserve. Writes must be counted even before the next sample.
 	written := 0
 	for ; written < 10; written++ {
 		if _, err = l.AppendAsLeader(batch(1, 1000, ts0), 0, AppendOptions{}); err != nil {
@@ -108,7 +108,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	if _, err := l.AppendAsLeader(batch(1, 5000, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Errorf("a larger write: %v", err)
 	}
-	fault.SetUsage("/a", 1<<30, 14000) // more than the margin, less than what was wanted
+	fault.SetUsage("/a", 1<<30, 14000) // above the hysteresis margin, but too little for the rejected write
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
 	if rooms := d.DiskSpace(); len(rooms) != 2 || rooms[0].Level != diskspace.Reserve || rooms[0].Refused != 2 || rooms[1].Level != diskspace.Plenty {
 		t.Errorf("%+v", rooms)
@@ -123,8 +123,8 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	}
 }
 
-// TestE072_soft_limit_slows_producers: below the soft limit writes succeed and say how long their writer should wait,
-// retention is asked for, and what waits for its deletion goes at once.
+// TestE072_soft_limit_slows_producers: below the soft limit, writes succeed with a throttle time, early retention is
+// requested, and deletion delays are skipped.
 func TestE072_soft_limit_slows_producers(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
@@ -168,7 +168,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 	}
 }
 
-// A volume that does not say how full it is refuses nothing, and neither do limits of zero.
+// Writes are admitted if free space is unknown or the limits are zero.
 func TestRoomUnknownAdmits(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a", "/b")
@@ -190,7 +190,7 @@ func TestRoomUnknownAdmits(t *testing.T) {
 	}
 }
 
-// What grows is told by topic, fastest first, and a new level is one line.
+// Growing topics are reported fastest first, and a level change is logged once.
 func TestGrowingTopicsAreTold(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
@@ -229,7 +229,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	}
 }
 
-// The ballast is written where there is room, given up by a start on a full disk, and put back.
+// The reserve file is created when there is space, released for startup on a full disk, and then restored.
 func TestBallastMakesRoomForAStart(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a")
@@ -272,7 +272,7 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 	}
 }
 
-// A refusal for want of room is a full disk to whoever asks, and says what to do.
+// A rejection at the reserve satisfies IsFull and has an actionable message.
 func TestNoRoomIsAFullDisk(t *testing.T) {
 	t.Parallel()
 	var err error = &StorageError{Dir: "/d", Op: "append", Err: &diskspace.FullError{Usable: 1, Reserve: 2}}

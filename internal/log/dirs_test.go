@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// broker is the log directories of one broker in memory.
+// broker holds one broker's in-memory log directories.
 type broker struct {
 	t       testing.TB
 	mem     *vfs.Mem
@@ -26,7 +26,7 @@ type broker struct {
 	mu      sync.Mutex
 	offline chan string
 	out     strings.Builder
-	limit   int // of open files, 0 none
+	limit   int // MaxOpenFiles
 }
 
 func newBroker(t testing.TB, paths ...string) *broker {
@@ -119,8 +119,8 @@ func (b *broker) file(path string) string {
 	return string(data)
 }
 
-// The checkpoints have Kafka's format, one line per partition; the log-start file names a partition only when its
-// log start is not its first segment's base; a clean stop leaves the marker and no lock.
+// Checkpoints use Kafka's format. A log start offset is listed only if it differs from the first segment's base. A
+// clean shutdown leaves the marker and no lock file.
 func TestS026_checkpoints(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -170,7 +170,7 @@ func TestS026_checkpoints(t *testing.T) {
 	b.stop()
 }
 
-// A second process on the same directory fails and names the lock; the first one is unharmed.
+// Opening a locked directory fails with an error naming the lock file, and does not affect the owner.
 func TestS027_lock(t *testing.T) {
 	t.Parallel()
 	for name, b := range map[string]*broker{"mem": newBroker(t, "/d"), "os": {t: t, mem: vfs.NewMem(), fs: vfs.OS(), paths: []string{t.TempDir()}, now: time.UnixMilli(ts0)}} {
@@ -187,8 +187,7 @@ func TestS027_lock(t *testing.T) {
 	}
 }
 
-// A deleted topic's directory is renamed to at most 255 bytes and gone after the delay; one that a crash left is
-// deleted by the next process.
+// A deleted partition's directory gets a name of at most 255 bytes and is removed after the delay, even across a crash.
 func TestS028_delete(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 249)
@@ -238,7 +237,7 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 	l := b.create("t", 0, Config{SegmentBytes: 500})
 	b.produce("t", 0, 6)
 	done := make(chan struct{})
-	b.dirs.enqueue(func() { close(done) }) // one directory has one worker: what was queued before is done by then
+	b.dirs.enqueue(func() { close(done) }) // the single worker runs tasks in order
 	<-done
 	if l.RecoveryPoint() != l.cur.Load().list.last().base {
 		t.Fatalf("recovery point %d", l.RecoveryPoint())
@@ -247,7 +246,7 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 	if _, err := c.Stat("/d/t-0/" + snapshotName(l.RecoveryPoint())); err != nil {
 		t.Errorf("the snapshot is not durable: %v", err)
 	}
-	// What runs every log.flush.offset.checkpoint.interval.ms puts it on record.
+	// This normally runs every log.flush.offset.checkpoint.interval.ms.
 	if err := b.dirs.CheckpointPositions(); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +256,7 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 	b.stop()
 }
 
-// Damaged checkpoints are put aside with one warning each; nothing is lost.
+// Corrupt checkpoints are renamed with one warning each, and no data is lost.
 func TestS060_damaged_checkpoints(t *testing.T) {
 	t.Parallel()
 	for _, content := range []string{"", "0\n", "9\n0\n", "0\n5\nt 0 1\n", "0\n1\nt zero 1\n", "0\n1\nt 0 x\n", "abc"} {
@@ -274,7 +273,7 @@ func TestS060_damaged_checkpoints(t *testing.T) {
 		b.start()
 		want := 4
 		if content == "" || content == "0\n" {
-			want = 0 // Kafka makes the files empty before it writes them
+			want = 0 // Kafka creates empty checkpoint files
 		}
 		if got := b.warnings() - before; got != want {
 			t.Errorf("%q: %d warnings", content, got)
@@ -292,8 +291,8 @@ func TestS060_damaged_checkpoints(t *testing.T) {
 	}
 }
 
-// Without the marker everything unsynced is scanned; a marker of any content means clean: nothing is scanned, and its epoch is
-// perhaps unknown. It is gone, durably, before anything is loaded.
+// Without the clean shutdown marker, unflushed data is recovered. A marker with any content skips recovery, and is
+// durably removed before loading.
 func TestS061_marker(t *testing.T) {
 	t.Parallel()
 	type start struct {
@@ -343,7 +342,7 @@ func TestS061_marker(t *testing.T) {
 	}
 }
 
-// Directories that belong to nobody are renamed or left alone, with a warning, and never deleted.
+// Stray and unknown directories are renamed or ignored with a warning, and never deleted.
 func TestS062_strays(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -385,8 +384,7 @@ func TestS062_strays(t *testing.T) {
 	b.stop()
 }
 
-// When a write is not to be had from one directory, it goes offline and the other one serves on; without any the
-// broker is told so.
+// A write error takes one directory offline while the other keeps serving. The broker is notified when all have failed.
 func TestS064_directory_fails(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/a", "/b")
@@ -436,7 +434,7 @@ func TestS064_directory_fails(t *testing.T) {
 	}
 }
 
-// After a kill of a hundred partitions only what was not synced is scanned, and quickly.
+// After a kill with 100 partitions, recovery scans only unflushed data.
 func TestS065_start_after_a_kill(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -477,7 +475,7 @@ func TestS065_start_after_a_kill(t *testing.T) {
 	b.stop()
 }
 
-// A new topic never starts from the positions that an earlier one of its name has left in the checkpoints.
+// A recreated topic does not inherit the checkpointed offsets of its predecessor.
 func TestPositionsOfAnEarlierTopic(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -509,8 +507,7 @@ func TestPositionsOfAnEarlierTopic(t *testing.T) {
 	b.stop()
 }
 
-// DeleteRecords on many partitions at once is durable for each when it returns, and writes fewer checkpoints than
-// there are partitions only by sharing.
+// Concurrent DeleteRecords calls may share checkpoint writes, but each is durable when it returns.
 func TestConcurrentLogStartsAreDurable(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -538,7 +535,7 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 	b.stop()
 }
 
-// One partition in two directories stops the start, naming both.
+// A partition in two directories fails startup with an error naming both.
 func TestPartitionInTwoDirectories(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/a", "/b").start()
@@ -563,7 +560,7 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 	}
 }
 
-// Verify finds nothing in a sound log, and each kind of damage where it is.
+// Verify accepts a valid log and locates each kind of corruption.
 func TestVerify(t *testing.T) {
 	t.Parallel()
 	sound := func() *tester {
@@ -610,7 +607,7 @@ func TestVerify(t *testing.T) {
 	}
 }
 
-// Logs that are created at the same time are spread over the directories as those that are created in turn.
+// Concurrently created logs are spread over directories as evenly as sequentially created ones.
 func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/a", "/b", "/c").start()
@@ -634,7 +631,7 @@ func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	}
 }
 
-// A cordoned directory gets no new logs while another is there.
+// A cordoned directory gets no new logs while another is available.
 func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/a", "/b", "/c").start()
@@ -666,8 +663,7 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 	}
 }
 
-// Compaction has taken the last batch of a segment and nothing before it: the snapshot behind it, which knows that
-// batch, is right.
+// Verify accepts a producer snapshot that refers to a segment's last batch after compaction has removed that batch.
 func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
 	t.Parallel()
 	size := len(idempotent(1, 0, 0, 2, false))
@@ -690,8 +686,8 @@ func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
 	}
 }
 
-// A log goes back below the cleaner's checkpoint, and other records take those offsets. After a kill they do not pass for
-// compacted: a tombstone among them would expire without having removed the values before it.
+// Records appended after a truncation below the cleaner checkpoint are still dirty after a kill. Otherwise a tombstone
+// could expire without removing earlier values.
 func TestACheckpointDoesNotCleanOtherRecords(t *testing.T) {
 	for name, goBack := range map[string]func(*broker, *Log) error{
 		"truncation": func(_ *broker, l *Log) error { return l.TruncateTo(0, "test") },

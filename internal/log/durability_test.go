@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A flush that an append asks for makes the name of a new segment durable also while a slower flush, which has noticed
-// it first, is still under way.
+// An append's flush syncs a new segment's directory entry even while an earlier, slower flush is still in progress.
 func TestFlushWaitsForNoOther(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{FlushMessages: 3, SegmentBytes: 250})
@@ -22,13 +21,13 @@ func TestFlushWaitsForNoOther(t *testing.T) {
 		t.Fatal(err)
 	}
 	x.append(exactly(100, ts0))
-	x.append(exactly(100, ts0)) // begins a segment
+	x.append(exactly(100, ts0)) // rolls a segment
 	began, goOn := make(chan struct{}), make(chan struct{})
 	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: logName(0), Before: func() { close(began); <-goOn }})
 	done := make(chan error)
 	go func() { done <- x.log.Flush() }()
 	<-began
-	x.append(exactly(100, ts0)) // the third since: it flushes
+	x.append(exactly(100, ts0)) // the third message triggers a flush
 	if got := x.log.RecoveryPoint(); got != 4 {
 		t.Errorf("recovery point %d", got)
 	}
@@ -41,15 +40,15 @@ func TestFlushWaitsForNoOther(t *testing.T) {
 	}
 }
 
-// What a killed process had written and not synced is synced when the log opens, where flush.messages asks for it:
-// from then on its end offset is what a follower answers for.
+// Open flushes a killed process's unsynced data if flush.messages requires it, because a follower's fetch offset
+// acknowledges that data.
 func TestUnsyncedTailIsFlushedAtOpen(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(recoverFrom(0))
 	x.append(exactly(100, ts0))
 	x.append(exactly(100, ts0))
 	x.cfg.FlushMessages = 1
-	x.open(recoverFrom(0)) // over what the first one had not synced
+	x.open(recoverFrom(0)) // the previous instance's data is still unsynced
 	if got := x.leo(); got != 2 {
 		t.Fatalf("the log ends at %d", got)
 	}
@@ -58,8 +57,8 @@ func TestUnsyncedTailIsFlushedAtOpen(t *testing.T) {
 	}
 }
 
-// A producer snapshot of records that were cut does not come back with a crash: it would be believed about the other
-// records that end at its offset by then.
+// A crash does not resurrect the producer snapshot of truncated records, which would be applied to the records that
+// replaced them.
 func TestSnapshotOfCutRecordsStaysAway(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(recoverFrom(0))
@@ -81,8 +80,8 @@ func TestSnapshotOfCutRecordsStaysAway(t *testing.T) {
 	}
 }
 
-// When damage below the recovery point is cut off at the start, the lower point is on record before anything is
-// appended: else the next start would take the new records for synced.
+// If recovery truncates below the recovery point, the lower point is checkpointed before the next append. Otherwise new
+// records would count as flushed.
 func TestLoweredRecoveryPointIsSavedBeforeAnAppend(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(recoverFrom(0))
@@ -102,8 +101,8 @@ func TestLoweredRecoveryPointIsSavedBeforeAnAppend(t *testing.T) {
 	}
 }
 
-// A truncation below a log start that DeleteRecords raised is on record before anything is appended: else the next
-// start would find the log's end below its start, and drop all.
+// A truncation below the log start offset is checkpointed before the next append. Otherwise a restart would discard the
+// whole log.
 func TestLoweredLogStartIsSaved(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(recoverFrom(0))
@@ -130,8 +129,8 @@ func TestLoweredLogStartIsSaved(t *testing.T) {
 	}
 }
 
-// A segment that could not be made on a full disk leaves no empty file behind: smaller batches still go to the one
-// before it, and would be hidden by it after a restart.
+// A roll that fails on a full disk leaves no empty segment file, which after a restart would shadow later appends to
+// the previous segment.
 func TestFailedRollLeavesNoFile(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 500, Preallocate: true})
@@ -153,7 +152,7 @@ func TestFailedRollLeavesNoFile(t *testing.T) {
 	}
 }
 
-// A follower's append that fails at a roll keeps the batches before it, and no epoch of those after.
+// A follower append that fails at a roll keeps the earlier batches and drops the epochs of the later ones.
 func TestFailedAppendLeavesNoEpochAboveTheEnd(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 250})
@@ -171,7 +170,7 @@ func TestFailedAppendLeavesNoEpochAboveTheEnd(t *testing.T) {
 	if _, err := x.log.AppendAsFollower(raw, 9); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("%v", err)
 	}
-	// The third batch begins where the log ends: its epoch may stand, as that of a leader without data.
+	// The third batch's epoch starts at the log end offset, so it may remain as an empty epoch.
 	b := exactly(100, ts0)
 	b.SetBaseOffset(7)
 	b.SetPartitionLeaderEpoch(8)
@@ -188,8 +187,7 @@ func TestFailedAppendLeavesNoEpochAboveTheEnd(t *testing.T) {
 	}
 }
 
-// While a log of an unclean stop could not be opened, and so was not recovered, a stop leaves no marker that would
-// spare it the recovery.
+// Shutdown writes no clean shutdown marker while a log that failed to open still needs recovery.
 func TestNoCleanMarkerOverAnUnrecoveredLog(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -217,7 +215,7 @@ func TestNoCleanMarkerOverAnUnrecoveredLog(t *testing.T) {
 	if _, err := b.fs.Stat("/d/" + CleanShutdownName); err != nil {
 		t.Errorf("all is recovered, and there is no marker: %v", err)
 	}
-	// Opened later in the same life it counts, too.
+	// A log that is opened later by the same process counts as recovered.
 	b.start().kill(vfs.LoseNothing)
 	f = vfs.NewFault(b.mem)
 	b.fs = f
@@ -235,8 +233,8 @@ func TestNoCleanMarkerOverAnUnrecoveredLog(t *testing.T) {
 	}
 }
 
-// Deleting many partitions writes no checkpoint for each: they are gone from the files when those are written next,
-// and positions of logs that could not be opened stay.
+// Deleted partitions are dropped by the next checkpoint write instead of causing one each. Unopened logs keep their
+// entries.
 func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
@@ -279,8 +277,8 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 	b.stop()
 }
 
-// The transaction index of a sealed segment below the recovery point is whole after a crash, whether the segment was
-// synced before it was sealed or while: recovery does not look at it again, and a part of it would hide aborts.
+// The transaction index of a sealed segment below the recovery point survives a crash, whether it was flushed before or
+// during the roll. Recovery skips that segment, so a partial index would expose aborted data.
 func TestTransactionIndexIsSyncedWithItsSegment(t *testing.T) {
 	t.Parallel()
 	for name, flush := range map[string]func(t *testing.T, x *tester, f *vfs.Fault, roll func()){
@@ -348,8 +346,7 @@ func TestNoCleanMarkerAfterAFailedClose(t *testing.T) {
 	}
 }
 
-// The log start stays in its checkpoint while retention takes the segments below it away: what is written of positions meanwhile
-// does not leave it to the names of files that a crash brings back.
+// The log start offset stays checkpointed while retention deletes segments, since a crash could restore their files.
 func TestLogStartStaysOnRecordWhileSegmentsGo(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d")
@@ -394,8 +391,8 @@ func TestLogStartStaysOnRecordWhileSegmentsGo(t *testing.T) {
 	}
 }
 
-// Of the positions the log start is written first: a recovery point that it has raised says nothing of what lies below it, which may
-// not be on disk.
+// The log start offset is checkpointed before the recovery point that it raised, since the data below it may be
+// unflushed.
 func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d")
@@ -403,7 +400,7 @@ func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
 	b.fs = f
 	b.start()
 	l := b.create("t", 0, Config{})
-	b.produce("t", 0, 12) // nothing of it is synced
+	b.produce("t", 0, 12) // not flushed
 	point := l.RecoveryPoint()
 	if point >= 7 {
 		t.Fatalf("recovery point %d", point)
@@ -435,8 +432,8 @@ func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
 	b.stop()
 }
 
-// A truncation that a killed process had not made durable is, before anything is appended in the place of what it cut off: whatever
-// a loss of power spares then, the dead batch is not back.
+// A killed process's unsynced truncation is synced before the next append, so power loss cannot resurrect the truncated
+// batch.
 func TestCutOfAKilledProcessIsDurableBeforeAnAppend(t *testing.T) {
 	t.Parallel()
 	cuts := 0
@@ -449,13 +446,13 @@ func TestCutOfAKilledProcessIsDurableBeforeAnAppend(t *testing.T) {
 			if err := x.log.Flush(); err != nil {
 				t.Fatal(err)
 			}
-			f.Add(vfs.Rule{Kind: vfs.OpAny, Skip: n, Count: -1, Err: syscall.EIO}) // here it is killed
+			f.Add(vfs.Rule{Kind: vfs.OpAny, Skip: n, Count: -1, Err: syscall.EIO}) // simulates the kill
 			more = x.log.TruncateTo(100, "test") != nil
 			f.Clear()
-			x.fs = x.mem // the kernel has what was written; the next process finds it
+			x.fs = x.mem // the page cache survives for the next process
 			x.open(recoverFrom(100))
 			if x.leo() > dead.BaseOffset {
-				continue // nothing was cut yet
+				continue // the truncation had not started
 			}
 			cuts++
 			x.append(batch(1, 100, ts0))

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/log/producer"
 )
 
-// After one batch and a clean stop the directory holds exactly the bytes that Kafka's format says.
+// After one batch and a clean shutdown, the files match Kafka's format byte for byte.
 func TestS021_files_after_a_clean_stop(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -54,7 +54,7 @@ func TestS022_index_interval(t *testing.T) {
 	}
 }
 
-// Falling timestamps give one time index entry, written when the log is closed.
+// Decreasing timestamps yield one time index entry, written on close.
 func TestS023_falling_timestamps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -68,7 +68,7 @@ func TestS023_falling_timestamps(t *testing.T) {
 	}
 }
 
-// The snapshot of an idempotent producer holds its fields as the format's example does.
+// An idempotent producer's snapshot matches the reference encoding.
 func TestS024_producer_snapshot(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(100))

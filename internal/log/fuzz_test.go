@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Whatever bytes a segment and its derived files hold, after a clean or an unclean stop: the log opens, or says that
-// it cannot be used; it never panics; and once open it appends, reads back what it appended, and opens again.
+// Open never panics on arbitrary segment, index and snapshot bytes. If it succeeds, the log can be appended to, read
+// and reopened.
 func FuzzOpen(f *testing.F) {
 	sound := at(batch(3, 200, ts0), 0)
 	two := append(sound.Clone(), at(idempotent(1, 0, 0, 2, true), 3)...)
@@ -22,7 +22,7 @@ func FuzzOpen(f *testing.F) {
 		if err := x.fs.MkdirAll(x.dir, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		// A right checksum lets the rest of a damaged batch through to where it may hurt.
+		// Fix the CRCs, so that corrupt batches reach the code behind the checksum.
 		for b, err := range record.Batches(log) {
 			if err == nil && b.LastOffsetDelta() >= 0 {
 				b.SetMaxTimestamp(b.TimestampType(), b.MaxTimestamp())
@@ -46,7 +46,7 @@ func FuzzOpen(f *testing.F) {
 		epoch := int32(1 << 30)
 		end := x.leo()
 		if end >= 1<<31-2 {
-			return // no room left in the segment's offsets for this test's sake
+			return // too close to offset overflow to append
 		}
 		if v := l.View(); v.Epochs.Len() > 0 {
 			last, _ := v.Epochs.Latest()

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// boundedBroker is a broker whose logs may have so many files open, on a file system that counts them.
+// boundedBroker returns a broker with an open file limit, on a file system that counts open files.
 func boundedBroker(t *testing.T, limit int) (*broker, *atomic.Int64, *vfs.Fault) {
 	t.Helper()
 	b := newBroker(t, "/d")
@@ -25,8 +25,8 @@ func boundedBroker(t *testing.T, limit int) (*broker, *atomic.Int64, *vfs.Fault)
 	return b.start(), open, fault
 }
 
-// Many logs share few handles: files are opened when they are used and closed for others, reads and writes find what was
-// written whatever was closed in between, after a clean start idle logs have none open, and in the end none is.
+// Many logs work correctly through a small file cache. Idle logs open no files after a clean start, and Close leaves
+// none open.
 func TestManyLogsShareFewHandles(t *testing.T) {
 	t.Parallel()
 	const limit, logs = 20, 100
@@ -38,7 +38,7 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 		for p := range int32(logs) {
 			b.produce("t", p, 2)
 		}
-		if n := open.Load(); n > limit+1 { // the lock is no file
+		if n := open.Load(); n > limit+1 { // one extra for the lock file
 			t.Errorf("%d files are open", n)
 		}
 	}
@@ -78,8 +78,8 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 	}
 }
 
-// A reader keeps what it reads through everything that takes names away: retention, truncation, a cut under it, compaction
-// and the deletion of the log, each with the file closed for want of handles at that moment.
+// A view stays readable through retention, truncation, compaction and log deletion, even if its files were evicted from
+// the cache.
 func TestClosedFilesOutliveTheirNames(t *testing.T) {
 	t.Parallel()
 	for name, act := range map[string]func(b *broker, l *Log){
@@ -112,7 +112,7 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 		b, open, _ := boundedBroker(t, leastHandles)
 		l := b.create("t", 0, Config{SegmentBytes: 1000})
 		b.produce("t", 0, 40)
-		for p := range int32(4) { // pushes every file of t out
+		for p := range int32(4) { // evicts all files of topic t
 			b.create("other", p, Config{SegmentBytes: 1000})
 			b.produce("other", p, 40)
 		}
@@ -144,8 +144,7 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 	}
 }
 
-// A file with writes that were not synced is synced before it is closed for want of handles; when that fails, the next
-// sync says so, and the log's directory goes offline as it would have.
+// If the sync before evicting a dirty file fails, the next sync returns the error and the directory goes offline.
 func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 	t.Parallel()
 	b, _, fault := boundedBroker(t, leastHandles)
@@ -156,7 +155,7 @@ func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 		b.create("other", p, Config{})
 		b.produce("other", p, 1)
 	}
-	fault.Clear() // the disk would take a second sync for the first
+	fault.Clear() // a second sync would succeed and hide the loss
 	var se *StorageError
 	if err := l.Flush(); !errors.As(err, &se) || !se.Offline || !errors.Is(err, syscall.EIO) {
 		t.Fatalf("flush: %v", err)
@@ -167,7 +166,7 @@ func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 	b.dirs.Abandon()
 }
 
-// Missing file handles take nothing offline: the call is refused, or waits until there are some.
+// Running out of file descriptors fails or delays a call but takes no directory offline.
 func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 	t.Parallel()
 	b, _, fault := boundedBroker(t, leastHandles)
@@ -185,7 +184,7 @@ func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 	b.stop()
 }
 
-// Under many goroutines every call finds its file open, whatever is closed meanwhile, and closes end.
+// Concurrent calls succeed despite evictions, and closing does not hang.
 func TestHandlesUnderLoad(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()

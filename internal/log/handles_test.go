@@ -37,8 +37,8 @@ func (f *countedFile) Close() error {
 	return f.File.Close()
 }
 
-// Rolls, truncations, retention, new starts and failed openings leave no file open that neither the log nor a view
-// needs: one for each segment, two more for a large sealed one, and none once all is closed.
+// Rolls, truncations, retention and failed opens leak no files: one is open per segment, two more per large sealed
+// segment, and none after Close.
 func TestFilesAreClosed(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1 << 17, IndexIntervalBytes: 1, RetentionMs: 1000})

@@ -16,7 +16,7 @@ import (
 
 const ts0 = int64(1700000000000)
 
-// failer is what *testing.T and *rapid.T have in common.
+// failer is the common interface of *testing.T and *rapid.T.
 type failer interface {
 	Helper()
 	Fatal(...any)
@@ -25,7 +25,7 @@ type failer interface {
 	Errorf(string, ...any)
 }
 
-// tester is a log in a file system in memory, with a clock that tests move.
+// tester is a log on an in-memory file system with a fake clock.
 type tester struct {
 	t      failer
 	fs     vfs.FS
@@ -81,14 +81,14 @@ func clean(o *Options) { o.Clean = true }
 func recoverFrom(point int64) func(*Options) { return func(o *Options) { o.RecoveryPoint = point } }
 func startAt(offset int64) func(*Options)    { return func(o *Options) { o.LogStart = offset } }
 
-// crash drops the log without closing it and goes on with what a crash leaves.
+// crash abandons the log and switches to the file system's crash image.
 func (x *tester) crash(loss vfs.Loss, seed uint64) *tester {
 	x.mem = x.mem.CrashClone(loss, seed)
 	x.fs = x.mem
 	return x
 }
 
-// fork is another tester on what a crash at this instant would leave; x goes on.
+// fork returns a tester on the current crash image, leaving x running.
 func (x *tester) fork(loss vfs.Loss, seed uint64) *tester {
 	y := &tester{t: x.t, dir: x.dir, cfg: x.cfg, now: x.now, topic: x.topic, mem: x.mem.CrashClone(loss, seed)}
 	y.fs = y.mem
@@ -115,7 +115,7 @@ func (x *tester) count(kind EventKind) int {
 	return n
 }
 
-// batch is a batch of n records of about size bytes in all, with timestamp ts.
+// batch returns a batch of n records and about size bytes, with timestamp ts.
 func batch(n, size int, ts int64) record.Batch {
 	b := record.NewBuilder(record.BuilderOptions{})
 	each := max((size-record.HeaderSize)/n-10, 0)
@@ -127,7 +127,7 @@ func batch(n, size int, ts int64) record.Batch {
 	return b.Bytes()
 }
 
-// exactly is a one-record batch of exactly size bytes.
+// exactly returns a one-record batch of exactly size bytes.
 func exactly(size int, ts int64) record.Batch {
 	for v := max(size-90, 0); ; v++ {
 		b := record.NewBuilder(record.BuilderOptions{})
@@ -140,7 +140,7 @@ func exactly(size int, ts int64) record.Batch {
 	}
 }
 
-// idempotent is a batch of n records of producer pid.
+// idempotent returns a batch of n records from producer pid.
 func idempotent(pid int64, e int16, seq int32, n int, txn bool) record.Batch {
 	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: pid, Epoch: e, BaseSequence: seq}, Transactional: txn})
 	for i := range n {
@@ -189,7 +189,7 @@ func (x *tester) leo() int64 {
 	return v.EndOffset
 }
 
-// aborted is all that the log tells of aborted transactions.
+// aborted returns all aborted transactions of the log.
 func (x *tester) aborted() []AbortedTxn {
 	v := x.log.View()
 	defer v.Release()

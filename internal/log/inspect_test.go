@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// What is open in a partition that Apache Kafka wrote is found with and without its producer snapshots and indexes,
-// and what was ended is not.
+// OpenTransactions finds exactly the ongoing transactions in a partition written by Kafka, with or without snapshots
+// and indexes.
 func TestOpenTransactionsOfKafka(t *testing.T) {
 	t.Parallel()
 	const kafkas = "../../test/reference/testdata/kafka-4.4.0/datadir"

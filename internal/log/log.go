@@ -4,6 +4,7 @@
 // Start with [Log.AppendAsLeader], [View.Read] and [Open]. [Dirs] manages all logs of a broker.
 //
 // # Invariants
+//
 //   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
 //     after truncation or deletion.
 //   - Data between the log start offset and the recovery point is durable.
@@ -24,6 +25,7 @@
 // under a Log.mu. Readers acquire Log.mu only to report an I/O error.
 //
 // # Callbacks
+//
 //   - Options.OnEvent, OnOffline, SavePositions, Background and Flush, and DirsOptions.OnEvent, run with Log.mu held
 //     (or inside Open, before the log is shared). They must not call methods that lock the log.
 //   - DirsOptions.Background runs with Log.mu and possibly Dirs.mu held. It must only queue its task.
@@ -181,6 +183,8 @@ func (l *Log) now() time.Time { return l.o.Now() }
 
 // Topic returns the topic name.
 func (l *Log) Topic() string    { return l.o.Topic }
+
+// Partition returns the partition index.
 func (l *Log) Partition() int32 { return l.o.Partition }
 
 // Dir returns the partition directory. It changes when the log is renamed.

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// model is what a log should be: its batches, and what of that a crash may not take.
+// model is the expected content of a log, including the part that must survive a crash.
 type model struct {
 	batches   []modelBatch
 	logStart  int64
@@ -46,7 +46,7 @@ func (k *machine) options() func(*Options) {
 	}
 }
 
-// save is what writing the checkpoints does.
+// save simulates a checkpoint write.
 func (k *machine) save() {
 	k.m.nextPoint = k.x.log.RecoveryPoint()
 	k.m.nextStart = -1
@@ -87,7 +87,7 @@ func (k *machine) nextSequence(pid int64) int32 {
 	return 0
 }
 
-// retry sends the newest batch again: it must be recognised.
+// retry resends the latest batch and expects a duplicate.
 func (k *machine) retry() {
 	if len(k.m.batches) == 0 {
 		return
@@ -182,7 +182,7 @@ func (k *machine) restart() {
 	}
 	problems, err := Verify(k.x.fs, k.x.dir)
 	for _, p := range problems {
-		// What lies below the log start is not synced, and may be torn by a crash.
+		// Data below the log start offset may be unsynced and torn.
 		if base, ok := fileOffset(p.File); !ok || base >= k.m.logStart {
 			k.t.Fatalf("verify: %v", p)
 		}
@@ -213,7 +213,7 @@ func (k *machine) crash() {
 	if v.LogStartOffset > k.m.logStart && v.LogStartOffset > v.EndOffset {
 		k.t.Fatalf("log [%d,%d)", v.LogStartOffset, v.EndOffset)
 	}
-	// Retention that was not synced, or not yet checkpointed, may have to be done again: then older batches are back.
+	// A crash may undo retention that was not synced or checkpointed, restoring older batches.
 	if v.LogStartOffset < k.m.logStart {
 		if err := k.x.log.AdvanceLogStart(min(k.m.logStart, v.EndOffset), "again"); err != nil {
 			k.x.log.SetHighWatermark(v.EndOffset)
@@ -268,8 +268,8 @@ func describe(bs []record.Batch) (out []string) {
 	return out
 }
 
-// Random appends, rolls, failures, truncations, retention, flushes, restarts and crashes leave the log as a list of
-// batches would be: P1, P2, P7 and P8.
+// The log matches a list model under random appends, rolls, failures, truncations, retention, flushes, restarts and
+// crashes (P1, P2, P7, P8).
 func TestLogAgainstModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {

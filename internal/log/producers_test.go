@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// The sequence vectors in order: duplicates, gaps, overlaps, old and new epochs.
+// Sequence validation handles duplicates, gaps, overlaps, and stale and bumped epochs.
 func TestS033_sequence_vectors(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(100))
@@ -59,7 +59,7 @@ func TestS034_five_batches_remembered(t *testing.T) {
 	}
 }
 
-// Sequence numbers go on at 0 after the largest int32.
+// Sequence numbers wrap from math.MaxInt32 to 0.
 func TestS035_sequence_wraps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -99,8 +99,8 @@ func TestS036_sequences_survive_restarts(t *testing.T) {
 	}
 }
 
-// A producer that has been idle for as long as producer.id.expiration.ms may go on with any sequence; one with an
-// open transaction is never forgotten, and removing the data alone forgets nobody.
+// A producer idle for producer.id.expiration.ms may continue with any sequence. Open transactions prevent expiry, and
+// deleting data does not cause it.
 func TestS037_producers_expire(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{ProducerExpirationMs: 5000, SegmentBytes: 200, RetentionMs: -1}).open()
@@ -137,8 +137,8 @@ func TestS037_producers_expire(t *testing.T) {
 	}
 }
 
-// Markers of an older coordinator, plain batches inside a transaction, unverified transactions, and markers whose
-// epoch is not newer under transaction.version 2 are refused.
+// The log rejects markers from a stale coordinator, non-transactional batches inside a transaction, unverified
+// transactions, and transaction.version 2 markers without an epoch bump.
 func TestS039_transaction_fences(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -175,7 +175,7 @@ func TestS039_transaction_fences(t *testing.T) {
 	x.append(idempotent(1, 2, 0, 1, true))
 }
 
-// A duplicate that arrives when the segment is due to roll is answered as one.
+// A duplicate is detected even when the segment is due to roll.
 func TestS042_duplicate_at_a_roll(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 100}).open()
@@ -186,7 +186,7 @@ func TestS042_duplicate_at_a_roll(t *testing.T) {
 	}
 }
 
-// A batch that was refused leaves no trace in the producer's sequence.
+// A rejected batch does not advance the producer's sequence.
 func TestB062_refused_batches_leave_no_trace(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -204,7 +204,7 @@ func TestB062_refused_batches_leave_no_trace(t *testing.T) {
 	}
 }
 
-// Any bytes are either a snapshot, which then comes back byte for byte in content, or an error.
+// Arbitrary bytes either fail to parse or round-trip as a snapshot.
 func FuzzProducerSnapshot(f *testing.F) {
 	p := &producer.Table{}
 	p.Appended(idempotent(4000, 5, 0, 2, true), 0)
@@ -222,7 +222,7 @@ func FuzzProducerSnapshot(f *testing.F) {
 	})
 }
 
-// Any bytes are either an index, with entries that rise, or an error.
+// Arbitrary bytes either fail to parse or yield increasing index entries.
 func FuzzIndexes(f *testing.F) {
 	f.Add(unhex("0000003b00001036"), int64(5000))
 	f.Add(unhex("0000018bcfe568050000003b"), int64(5000))
@@ -246,7 +246,7 @@ func FuzzIndexes(f *testing.F) {
 	})
 }
 
-// Any bytes are either a checkpoint, which comes back as the same map, or an error.
+// Arbitrary bytes either fail to parse or round-trip as a checkpoint.
 func FuzzOffsetCheckpoint(f *testing.F) {
 	f.Add([]byte("0\n2\nt 0 5\nu-v 17 9\n"))
 	f.Add([]byte("9\n0\n"))
@@ -262,7 +262,7 @@ func FuzzOffsetCheckpoint(f *testing.F) {
 	})
 }
 
-// A producer whose epoch rose begins at sequence 0 again, and nothing it sends is taken for a batch of its earlier epoch.
+// After an epoch bump, sequences restart at 0 and do not match batches of the previous epoch.
 func TestSequencesOfAnEarlierEpochAreForgotten(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -276,12 +276,12 @@ func TestSequencesOfAnEarlierEpochAreForgotten(t *testing.T) {
 	}
 }
 
-// How long a producer has been silent is told by the clock, not by what its records say their time is.
+// Producer expiry uses the append time, so old record timestamps do not trigger it.
 func TestOldRecordsDoNotExpireTheirProducer(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{ProducerExpirationMs: 1000}).open()
 	x.now = x.now.Add(365 * 24 * time.Hour)
-	x.append(idempotent(1, 0, 0, 1, false)) // of last year
+	x.append(idempotent(1, 0, 0, 1, false)) // its timestamp is a year old
 	x.now = x.now.Add(999 * time.Millisecond)
 	if n := x.log.ExpireProducers(); n != 0 {
 		t.Errorf("%d producers expired", n)
@@ -334,8 +334,8 @@ func TestProducerFloodNeverEvictsAnActiveProducer(t *testing.T) {
 	}
 }
 
-// What a coordinator writes in a transaction has no sequence numbers: its offset is remembered all the same, in the snapshot
-// too, and it is what compaction keeps of the producer.
+// A coordinator's transactional batch has no sequences, but its offset is tracked, snapshotted and retained by
+// compaction.
 func TestBatchesWithoutSequences(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{})).open()
@@ -367,8 +367,7 @@ func TestBatchesWithoutSequences(t *testing.T) {
 	wantBatches(t, x, "compacted", "1-1 empty", "2-2 COMMIT", "3-3 3:g=2")
 }
 
-// After a kill a producer sends again the five batches that were on their way, also when a segment was rolled among them:
-// each is recognised.
+// After a kill, retries of all five in-flight batches are duplicates, even across a segment roll.
 func TestRetriesOverARollAndAKill(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 500}).open(recoverFrom(0))
@@ -393,8 +392,8 @@ func TestRetriesOverARollAndAKill(t *testing.T) {
 	}
 }
 
-// A producer's batches lie in several segments, and others have written more segments since. Each retry is recognised, after
-// a follower's cut as after a kill, though both begin at a snapshot that has only the last batch.
+// Retries of batches several segments old are duplicates after a truncation or a kill, although the snapshot has only
+// the last batch.
 func TestRetriesBehindASnapshot(t *testing.T) {
 	t.Parallel()
 	for _, after := range []string{"cut", "kill"} {

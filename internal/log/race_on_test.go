@@ -2,5 +2,5 @@
 
 package log
 
-// listOperations is how many operations the test of A1 is to reach: a million under the race detector.
+// listOperations is the number of operations that test A1 runs under the race detector.
 const listOperations = 1_000_000

@@ -31,7 +31,7 @@ func (x *tester) read(offset, bound int64, maxBytes int, minOne bool) []record.B
 	return out
 }
 
-// reopen closes the log, takes away all index files, and opens it again.
+// reopenWithoutIndexes closes the log, deletes its index files and reopens it.
 func (x *tester) reopenWithoutIndexes() {
 	x.close()
 	for _, n := range must(fileNames(x.fs, x.dir)) {
@@ -55,7 +55,7 @@ func TestS043_whole_batch(t *testing.T) {
 	}
 }
 
-// The limit cuts later batches, never the first when one is to be had at all.
+// maxBytes may truncate a later batch, but never the first.
 func TestS044_limits(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -88,7 +88,7 @@ func TestS044_limits(t *testing.T) {
 	}
 }
 
-// A read stops at the end of a segment and the next one goes on; in a hole it finds the next batch.
+// A read stops at the end of a segment. A read inside an offset gap returns the next batch.
 func TestS045_across_segments_and_holes(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1000, IndexIntervalBytes: 200}).open()
@@ -131,7 +131,7 @@ func TestS046_only_markers(t *testing.T) {
 	}
 }
 
-// The first unstable offset, and the aborted transactions of a read, follow the worked example of two transactions.
+// Two interleaved transactions yield the expected last stable offsets and aborted transaction lists.
 func TestS047_S038_transactions(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(10))
@@ -182,8 +182,8 @@ func TestS047_S038_transactions(t *testing.T) {
 	}
 }
 
-// An abort whose marker lies in a later segment than its data is in that segment's transaction index, in Kafka's
-// bytes, and survives a crash that loses the index.
+// An aborted transaction is indexed, in Kafka's format, in the segment of its marker. The entry is rebuilt after a
+// crash.
 func TestS025_abort_across_segments(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 800}).open(startAt(100))
@@ -192,7 +192,7 @@ func TestS025_abort_across_segments(t *testing.T) {
 	x.end(marker(4000, 5, false, 3))
 	x.log.SetConfig(Config{SegmentBytes: 800})
 	x.append(idempotent(4000, 5, 5, 2, true))
-	x.end(marker(4000, 5, true, 3)) // a commit adds none
+	x.end(marker(4000, 5, true, 3)) // a commit adds no entry
 	x.close()
 	want := unhex("0000 0000000000000fa0 0000000000000064 0000000000000069 000000000000006a")
 	if got := x.file(txnName(105)); !slices.Equal(got, want) {
@@ -208,7 +208,7 @@ func TestS025_abort_across_segments(t *testing.T) {
 	}
 }
 
-// Lookups by time give the first record in offset order, and the largest timestamp the first record that has it.
+// Timestamp and max timestamp lookups return the first matching record in offset order.
 func TestS048_by_time(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -243,7 +243,7 @@ func TestS048_by_time(t *testing.T) {
 	if err := x.log.AdvanceLogStart(1, "test"); err != nil {
 		t.Fatal(err)
 	}
-	inside := x.log.View() // the log start lies inside the first batch: its record below is no answer
+	inside := x.log.View() // records of the first batch below the log start offset must be skipped
 	defer inside.Release()
 	for ts, want := range map[int64]string{85: "{1 90 0} true", 95: "{3 120 0} true"} {
 		f, ok, err := inside.OffsetForTime(ts, 5)
@@ -267,8 +267,8 @@ func TestS048_by_time(t *testing.T) {
 	}
 }
 
-// S-050: with the index files deleted while the node was down, each kind alone and all of them, after a clean stop and after none,
-// every answer of S-043 to S-048 is the same: whole batches, limits, segment ends and holes, ranges of markers, aborted lists, times.
+// S-050: deleting any or all index files, after a clean or unclean shutdown, does not change the results of S-043 to
+// S-048.
 func TestS050_index_files_deleted(t *testing.T) {
 	t.Parallel()
 	write := func() *tester {
@@ -280,7 +280,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for i := range int64(24) { // with a hole behind every fourth batch, and times that go up and down
+		for i := range int64(24) { // a gap after every fourth batch; non-monotonic timestamps
 			put(x.leo()+i%4/3*7, batch(3, 250, ts0+i*1000-i%3*1500))
 		}
 		for pid := range int64(6) {
@@ -307,7 +307,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 				upper := must(v.UpperBound(d))
 				out = append(out, fmt.Sprint("read ", offset, most, d.Position, d.Length, d.FirstBatchSize))
 				if most == 1<<20 {
-					// The bound may be higher without an index, never too low for what is named.
+					// Without an index the upper bound may be higher, so compare only the first entry.
 					out = append(out, fmt.Sprint("aborted ", offset, v.AbortedTxns(offset, min(upper, end))[:min(1, len(v.AbortedTxns(offset, min(upper, end))))]))
 				}
 			}
@@ -346,8 +346,8 @@ func TestS050_index_files_deleted(t *testing.T) {
 	}
 }
 
-// Records without timestamps are never found by time, and the first of them is the newest when there are no others; for
-// retention their file's time counts.
+// Timestamp lookups skip records without timestamps. If all lack one, the max timestamp lookup returns the first record
+// and retention uses the file's modification time.
 func TestS049_no_timestamps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 200, RetentionMs: 1000}).open()
@@ -370,7 +370,7 @@ func TestS049_no_timestamps(t *testing.T) {
 	}
 }
 
-// A bound inside a batch shows nothing of it, however much it is wanted (P6).
+// A batch that straddles the read bound is not returned, even with minOneBatch (P6).
 func TestBoundInsideABatch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -390,7 +390,7 @@ func TestBoundInsideABatch(t *testing.T) {
 	}
 }
 
-// The upper bound of a range of one-record batches is above its last offset, wherever it ends.
+// UpperBound exceeds the last offset of any range of one-record batches.
 func TestUpperBoundIsAboveTheRange(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 250, SegmentBytes: 1050}).open()

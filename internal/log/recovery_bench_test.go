@@ -12,7 +12,7 @@ import (
 
 const recoveredBytes = 256 << 20
 
-// writtenLog makes a log of a quarter of a gigabyte in batches of 16 KiB, and says where it is.
+// writtenLog writes a 256 MiB log of 16 KiB batches and returns its directory.
 func writtenLog(b *testing.B) string {
 	l := benchLog(b)
 	bt := batch(16, 16<<10, record0)
@@ -29,8 +29,7 @@ func writtenLog(b *testing.B) string {
 	return dir
 }
 
-// What a start reads and checks after a stop that was not clean: everything, with the page cache warm. What matters is the
-// ratio to BenchmarkChecksum.
+// Full recovery with a warm page cache. Compare with BenchmarkChecksum.
 func BenchmarkRecovery(b *testing.B) {
 	dir := writtenLog(b)
 	b.SetBytes(recoveredBytes)
@@ -43,7 +42,7 @@ func BenchmarkRecovery(b *testing.B) {
 	}
 }
 
-// Reading the same bytes with a checksum, and nothing else.
+// Baseline for BenchmarkRecovery: read and checksum the same bytes.
 func BenchmarkChecksum(b *testing.B) {
 	dir := writtenLog(b)
 	table := crc32.MakeTable(crc32.Castagnoli)

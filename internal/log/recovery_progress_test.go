@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A recovery takes no more memory for a long log than for a short one: it reads through one buffer, whatever it reads. Not
-// parallel: it looks at what the whole process allocates.
+// Recovery streams through a buffer, so its memory barely grows with log size. Not parallel: it measures process-wide
+// allocation.
 func TestRecoveryNeedsLittleMemory(t *testing.T) {
 	allocated := func(batches, size int) int64 {
 		x := newTester(t, Config{SegmentBytes: 16 << 20, IndexIntervalBytes: 1 << 20}).open()
@@ -40,15 +40,14 @@ func TestRecoveryNeedsLittleMemory(t *testing.T) {
 	for _, size := range []int{2 << 10, 16 << 10, 900 << 10} {
 		short, long := allocated(4<<20/size, size), allocated(64<<20/size, size)
 		t.Logf("batches of %d KiB: %d KiB to recover 4 MiB, %d KiB to recover 64", size>>10, short>>10, long>>10)
-		// What grows are the index entries, the segments' own state, and a buffer of each segment that is being read.
+		// Only index entries, segment state and one scan buffer per segment add to the total.
 		if most := int64(6 << 20); long > most {
 			t.Errorf("batches of %d bytes: recovering 64 MiB allocates %d bytes, want at most %d", size, long, most)
 		}
 	}
 }
 
-// While logs are recovered the log tells every few seconds how far that is, in percent of the bytes to check, and how long the rest
-// takes: right where the pace is even. So does LoadProgress, which /readyz shows.
+// Recovery periodically logs its percentage and an accurate time estimate. LoadProgress, used by /readyz, agrees.
 func TestRecoveryTellsItsProgress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

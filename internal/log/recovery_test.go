@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// segments of 100 records in 10 batches each, and a last one of 50.
+// threeSegments returns a log with segments of 100, 100 and 50 records, in batches of 10.
 func threeSegments(t *testing.T) *tester {
 	x := newTester(t, Config{SegmentBytes: 10 * 400, IndexIntervalBytes: 500}).open()
 	one := batch(10, 400, ts0)
@@ -28,7 +28,7 @@ func threeSegments(t *testing.T) *tester {
 	return x
 }
 
-// flip damages one byte of the batch at offset.
+// flip corrupts one byte of the batch at offset.
 func flip(x *tester, segment, offset int64) {
 	data := slices.Clone(x.file(logName(segment)))
 	for b := range record.Batches(data) {
@@ -39,7 +39,7 @@ func flip(x *tester, segment, offset int64) {
 	x.put(logName(segment), data)
 }
 
-// Each row of the recovery table: what is scanned, cut and kept after an unclean stop.
+// Recovery scans, truncates and keeps the expected data in each unclean shutdown scenario.
 func TestS057_recovery_table(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -52,7 +52,7 @@ func TestS057_recovery_table(t *testing.T) {
 		leo, wantPoint, wantStart int64
 		dropped                   bool
 		segments                  int
-		scanned                   int // segments, from the last one back
+		scanned                   int // number of trailing segments scanned
 	}{
 		{"all sound", nil, 200, -1, false, 250, 200, 0, false, 3, 1},
 		{"from 150", nil, 150, -1, false, 250, 150, 0, false, 3, 2},
@@ -87,7 +87,7 @@ func TestS057_recovery_table(t *testing.T) {
 			})
 			first := 3 - c.scanned
 			if strings.HasPrefix(c.name, "bad CRC above") || c.name == "no recovery point" {
-				first = 2 - c.scanned // the damage in the second one ends it
+				first = 2 - c.scanned // the scan stops at the corrupt second segment
 			}
 			for _, size := range sizes[first : first+c.scanned] {
 				want += size
@@ -124,7 +124,7 @@ func appendTo(x *tester, segment int64, tail []byte) {
 	x.put(logName(segment), append(slices.Clone(x.file(logName(segment))), tail...))
 }
 
-// A torn last batch and a tail of zeros are cut to the last whole batch, with one warning that names the bytes.
+// A torn or zero-filled tail is truncated to the last complete batch, with one warning that gives the byte count.
 func TestA13_torn_and_zero_tails(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func([]byte) ([]byte, int64){
@@ -152,8 +152,8 @@ func TestA13_torn_and_zero_tails(t *testing.T) {
 	}
 }
 
-// A damaged length, a cut of 1 to 61 bytes, a flipped byte, zeros and noise at the end never keep a log from
-// opening, and only the damage is lost.
+// A log with a corrupt tail (bad length, 1 to 61 missing bytes, a flipped byte, zeros or noise) opens and loses only
+// that tail.
 func TestB084_damaged_tails(t *testing.T) {
 	t.Parallel()
 	length := func(v uint32) func([]byte) []byte {
@@ -186,8 +186,7 @@ func TestB084_damaged_tails(t *testing.T) {
 	}
 }
 
-// Bytes that were written, but neither indexed nor published, before the process died are there after the restart,
-// with index and epoch.
+// A batch written but not yet indexed or published before a kill is recovered, with its index entry and epoch.
 func TestA7_crash_after_the_bytes(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 100}).open()
@@ -281,7 +280,7 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// Any of the derived files may be deleted, cut, zeroed or filled with noise: the log opens and reads as before.
+// The log reads the same after any index, snapshot or checkpoint is deleted, truncated, zeroed or randomized.
 func TestS059_derived_files(t *testing.T) {
 	t.Parallel()
 	derivedFiles(t, func(string) bool { return true })
@@ -290,7 +289,7 @@ func TestS059_derived_files(t *testing.T) {
 	}
 }
 
-// derivedFiles damages the files of that kind, in each way, after a clean stop and after none.
+// derivedFiles corrupts the matching files in each way, after clean and unclean shutdowns.
 func derivedFiles(t *testing.T, ofKind func(string) bool) {
 	t.Helper()
 	for name, damage := range damages {
@@ -346,7 +345,7 @@ func derivedFiles(t *testing.T, ofKind func(string) bool) {
 	}
 }
 
-// The files of an interrupted swap are completed or taken back: always the records of before or of after.
+// An interrupted swap is completed or rolled back, leaving either the old or the new records.
 func TestS058_interrupted_swap(t *testing.T) {
 	t.Parallel()
 	old0, old5 := record.Batch(nil), record.Batch(nil)
@@ -397,7 +396,7 @@ func TestS058_interrupted_swap(t *testing.T) {
 	}
 }
 
-// A batch whose leader epoch is lower than its predecessor's makes the log unusable: it is not cut, not served.
+// A decreasing leader epoch fails the log instead of truncating it.
 func TestRecoveryRefusesFallingEpochs(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -415,8 +414,7 @@ func TestRecoveryRefusesFallingEpochs(t *testing.T) {
 	}
 }
 
-// With preallocation the file is as long as a segment while it is written, and has its true size after a roll, a
-// clean stop, and a crash.
+// A preallocated segment is trimmed to its real size after a roll, a clean shutdown or a crash.
 func TestS029_preallocate(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Preallocate: true, SegmentBytes: 1000}).open()
@@ -439,8 +437,8 @@ func TestS029_preallocate(t *testing.T) {
 	}
 }
 
-// A sealed segment whose structure is damaged below the recovery point is neither cut nor skipped over: the log
-// opens as long as it was, and who reads the damage is told.
+// Corruption below the recovery point is neither truncated nor skipped. The log opens at full length and reads of the
+// corrupt batch fail.
 func TestDamageBelowTheRecoveryPoint(t *testing.T) {
 	t.Parallel()
 	for _, wasClean := range []bool{true, false} {
@@ -470,8 +468,7 @@ func TestDamageBelowTheRecoveryPoint(t *testing.T) {
 	}
 }
 
-// A log whose last segment is gone or empty opens with what is left, and says which offsets the checkpoints had seen:
-// nothing else in the directory tells.
+// A log whose last segment is missing or empty opens, and reports the loss based on the checkpoints.
 func TestLostTailIsTold(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(x *tester){
@@ -500,7 +497,7 @@ func TestLostTailIsTold(t *testing.T) {
 	}
 }
 
-// After an unclean stop a sound batch that does not follow the one before it ends the log, like damage.
+// Recovery truncates at a batch with a valid CRC but an out-of-order offset.
 func TestRecoveryEndsAtABatchThatDoesNotFollow(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -515,8 +512,8 @@ func TestRecoveryEndsAtABatchThatDoesNotFollow(t *testing.T) {
 	}
 }
 
-// A hole between segments that were never synced is a loss, and ends the log there, also in a compacted log; below the
-// cleaner's checkpoint it is the cleaner's work, and all stays.
+// Recovery truncates at a gap between unflushed segments, even in a compacted log. A gap below the cleaner checkpoint
+// is kept.
 func TestHoleBetweenSegments(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -541,7 +538,7 @@ func TestHoleBetweenSegments(t *testing.T) {
 	}
 }
 
-// A finished swap replaces all that belonged to the segments it was made of, also a transaction index that it has none for.
+// Completing a swap removes all files of the old segments, including a transaction index that has no replacement.
 func TestSwapReplacesEverything(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -557,8 +554,8 @@ func TestSwapReplacesEverything(t *testing.T) {
 	}
 }
 
-// A time index that ends in zeros has lost entries, of which the last tells of the latest record of its segment: it is made anew,
-// where Kafka has left room for entries behind it too.
+// A time index with trailing zeros is rebuilt, since its max timestamp entry may be lost. This includes indexes
+// preallocated by Kafka.
 func TestTimeIndexThatEndsInZeros(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []bool{true, false} {
@@ -575,7 +572,7 @@ func TestTimeIndexThatEndsInZeros(t *testing.T) {
 		}
 		x.close()
 		var name string
-		for _, n := range must(fileNames(x.fs, x.dir)) { // of the segment that holds the latest record
+		for _, n := range must(fileNames(x.fs, x.dir)) { // find the segment with the max timestamp
 			if o, ok := fileOffset(n); ok && n == timeName(o) && o <= 9 {
 				name = n
 			}

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Size before time, each from the oldest segment on until the first that stays; the files are renamed at once and
-// gone after the delay, and the log start has moved by then.
+// Retention applies size before time, oldest segment first. It advances the log start offset and renames files
+// immediately, and removes them after the delay.
 func TestS051_retention_vector(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{RetentionBytes: 700, RetentionMs: 600, TimestampBeforeMaxMs: 1 << 60})
@@ -83,7 +83,7 @@ func TestS052_retention_bytes(t *testing.T) {
 	}
 }
 
-// A timestamp in the future keeps its segment and all later ones, and that is said once.
+// A future timestamp blocks retention of its segment and all later ones, and is reported once.
 func TestS053_future_timestamp(t *testing.T) {
 	t.Parallel()
 	cfg := Config{SegmentBytes: 100, RetentionMs: 1000, TimestampAfterMaxMs: 1 << 50}
@@ -100,7 +100,7 @@ func TestS053_future_timestamp(t *testing.T) {
 	}
 }
 
-// An idle topic of one segment ends as one empty segment at the end offset, and stays so.
+// Retention reduces an idle topic to one empty segment at the log end offset.
 func TestS054_idle_topic(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{RetentionMs: 1}).open()
@@ -121,8 +121,8 @@ func TestS054_idle_topic(t *testing.T) {
 	}
 }
 
-// DeleteRecords moves the log start, durably before it answers; whole segments go at the next pass, and never a
-// segment whose end the high watermark has not reached.
+// DeleteRecords durably advances the log start offset before returning. The next retention pass deletes whole segments
+// below it, never past the high watermark.
 func TestS055_delete_records(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1000, RetentionMs: -1})
@@ -164,7 +164,7 @@ func TestS055_delete_records(t *testing.T) {
 	}
 }
 
-// Without a policy nothing goes by size or time.
+// With an empty cleanup.policy, size and time retention do not apply.
 func TestS056_no_policy(t *testing.T) {
 	t.Parallel()
 	for _, policy := range []Cleanup{CleanupNone, CleanupCompact} {
@@ -199,7 +199,7 @@ func at[T interface {
 	return b
 }
 
-// Retention never takes what is above the high watermark, and readers keep what they hold.
+// Retention never deletes above the high watermark, and existing views stay readable.
 func TestRetentionStopsAtTheHighWatermark(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 150, RetentionMs: 1}).open()
@@ -223,7 +223,7 @@ func TestRetentionStopsAtTheHighWatermark(t *testing.T) {
 	}
 }
 
-// The high watermark is held within the log, and the log start below the high watermark (P2).
+// The high watermark stays between the log start and end offsets (P2).
 func TestPositionsStayInOrder(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -254,9 +254,8 @@ func TestPositionsStayInOrder(t *testing.T) {
 	check(2, 2)
 }
 
-// TestB088_retention_by_what_a_record_says: a record from the year 3000 keeps its segment and those after it, and that is
-// said; on a LogAppendTime topic the client's stamp counts for nothing; records without a timestamp go by the time of their
-// file.
+// TestB088_retention_uses_record_timestamps: a record from the year 3000 blocks retention and is reported.
+// LogAppendTime topics ignore client timestamps, and records without one use the file's modification time.
 func TestB088_retention_by_what_a_record_says(t *testing.T) {
 	t.Parallel()
 	far := time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
@@ -294,7 +293,7 @@ func TestB088_retention_by_what_a_record_says(t *testing.T) {
 	}
 }
 
-// On a disk too full for a new segment retention lets go of all segments but the last, and of that when there is room.
+// If the disk is too full to roll, retention deletes the sealed segments first and the active one later.
 func TestRetentionMakesRoomOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 100, RetentionMs: 1000})

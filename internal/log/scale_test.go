@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// What ten thousand idle partitions cost: to create, to open after a clean stop, and in memory each.
+// Measures creation time, clean startup time and memory of 10,000 idle partitions.
 func BenchmarkTenThousandLogs(b *testing.B) {
 	const n = 10000
 	for b.Loop() {

@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// The indexes of a large sealed segment live in their files: lookups by offset and time are as before, after a
-// reopening too, and a truncation into the segment takes them back into memory.
+// A large sealed segment's indexes are file-backed. Lookups work, also after reopening, and truncating into the segment
+// loads them again.
 func TestLargeIndexesLiveInTheirFiles(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 1}).open()
@@ -68,8 +68,7 @@ func TestLargeIndexesLiveInTheirFiles(t *testing.T) {
 	}
 }
 
-// A view of a segment whose indexes live in their files looks times up in them still when the segment has been cut and
-// holds, at the same offsets, records of other times.
+// An old view keeps its file-backed indexes after the segment is truncated and rewritten with other timestamps.
 func TestOldViewKeepsItsIndexFiles(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 1}).open()
@@ -96,8 +95,8 @@ func TestOldViewKeepsItsIndexFiles(t *testing.T) {
 	}
 }
 
-// Flushes from several goroutines go on beside appends, truncations and retention; none of them fails, and the
-// recovery point never lies above the end.
+// Flushes succeed concurrently with appends, truncations and retention. The recovery point never exceeds the log end
+// offset.
 func TestFlushBesideTheWriter(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 600, RetentionBytes: 2000, RetentionMs: -1}).open()

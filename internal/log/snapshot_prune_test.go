@@ -7,8 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A log that is opened and crashes again and again keeps the snapshot that it opened with and the one before, not one
-// for every start.
+// Repeated crashes and restarts keep only the two latest startup snapshots.
 func TestSnapshotsDoNotPileUpOverRestarts(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()

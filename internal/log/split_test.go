@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A segment whose last offset is above its base + 2^31-1, as brokers of Kafka 2.1 and older left them, is split: all
-// records are there, in segments that can be indexed, and nothing is left over; also when the machine dies at any step.
+// A segment with offset overflow, as written by Kafka 2.1 and older, is split without losing records or leaving
+// temporary files, even with a crash at any step.
 func TestS063_overflowed_segment(t *testing.T) {
 	t.Parallel()
 	const far = int64(1) << 31
@@ -78,7 +78,7 @@ func TestS063_overflowed_segment(t *testing.T) {
 	}
 }
 
-// How far a start has come is told by the bytes that have to be checked, or by logs when there are none.
+// Load progress is measured in bytes to recover, or in logs if there are none.
 func TestLoadProgress(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A full disk under producers that try again is told once a second, with how often it was not; every one is counted.
+// Rollbacks on a full disk are logged once a second with a suppressed count, and each emits an event.
 func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// generation is a batch at offset base whose value names the generation of the log it belongs to.
+// generation returns a batch at offset base whose value identifies the truncation round gen.
 func generation(base int64, gen int, size int) record.Batch {
 	b := record.NewBuilder(record.BuilderOptions{BaseOffset: base})
 	value := bytes.Repeat([]byte{byte('A' + gen%26)}, size)
@@ -25,8 +25,8 @@ func generation(base int64, gen int, size int) record.Batch {
 	return out
 }
 
-// While eight slow readers hold ranges of a segment, it is truncated and grows again with other records of the
-// same size, many times: no reader ever sees a byte that was not in the log it asked for.
+// Eight slow readers never see bytes change while their segment is repeatedly truncated and refilled with records of
+// the same size.
 func TestTruncationUnderSlowReaders(t *testing.T) {
 	t.Parallel()
 	for _, fsys := range []string{"mem", "os"} {
@@ -82,8 +82,8 @@ func TestTruncationUnderSlowReaders(t *testing.T) {
 	}
 }
 
-// slowReader reads a range twice, piece by piece: what it saw the first time it must see again, and each batch must be
-// of the epoch that the view says its offset has.
+// slowReader reads a range twice in small pieces. Both reads must match, and each batch's epoch must match the view's
+// epoch cache.
 func slowReader(t *testing.T, l *Log, seed uint64, done chan struct{}) {
 	rng := rand.New(rand.NewPCG(seed, 7))
 	for {
@@ -136,8 +136,7 @@ func slowReader(t *testing.T, l *Log, seed uint64, done chan struct{}) {
 	}
 }
 
-// A cut at any offset, over segments, leaves the batches below it, with epochs, producers and indexes to match,
-// at once and after a crash.
+// Truncating to any offset leaves consistent batches, epochs, producer state and indexes, also after a crash.
 func TestTruncateAnywhere(t *testing.T) {
 	t.Parallel()
 	for cut := int64(0); cut <= 42; cut++ {
@@ -194,7 +193,7 @@ func TestTruncateAnywhere(t *testing.T) {
 	}
 }
 
-// A disk that has no room for the checkpoints of a log that starts over takes nothing offline.
+// A full truncation on a full disk does not take the directory offline.
 func TestStartingOverOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
@@ -212,7 +211,7 @@ func TestStartingOverOnAFullDisk(t *testing.T) {
 	}
 }
 
-// Starting over drops all data, epochs and producers, durably, also above the old end.
+// A full truncation durably drops all data, epochs and producers, also to an offset above the log end.
 func TestTruncateFullyAndStartAt(t *testing.T) {
 	t.Parallel()
 	for _, at := range []int64{0, 3, 100} {
@@ -245,7 +244,8 @@ func TestTruncateFullyAndStartAt(t *testing.T) {
 	}
 }
 
-// Truncating at the end cuts nothing but an empty reign; below the first segment everything goes.
+// Truncating to the log end offset drops only an empty leader epoch. Truncating below the first segment drops
+// everything.
 func TestTruncateAtTheEdges(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(50))
@@ -275,8 +275,7 @@ func TestTruncateAtTheEdges(t *testing.T) {
 	}
 }
 
-// After a cut at a batch that the index names, and other batches in its place, the index still rises, and is found
-// sound when the log is closed.
+// After truncating at an indexed batch and appending again, the index is still increasing and passes verification.
 func TestIndexRisesAfterACut(t *testing.T) {
 	t.Parallel()
 	for cut := range int64(12) {
@@ -300,9 +299,8 @@ func TestIndexRisesAfterACut(t *testing.T) {
 	}
 }
 
-// A follower whose records were all deleted takes over, from its log start on, a history of older epochs than those it had:
-// what lies below the log start does not make that log corrupt when it is scanned after a crash, with the epochs' checkpoint
-// and without.
+// A follower whose records were all deleted may replicate older epochs from its log start offset. Recovery accepts
+// that, with or without the epoch checkpoint.
 func TestScanPastAnOlderHistoryAtTheLogStart(t *testing.T) {
 	t.Parallel()
 	for _, lost := range []bool{false, true} {
@@ -317,7 +315,7 @@ func TestScanPastAnOlderHistoryAtTheLogStart(t *testing.T) {
 		if err := x.log.AdvanceLogStart(3, "test"); err != nil {
 			t.Fatal(err)
 		}
-		if err := x.log.TruncateTo(3, "test"); err != nil { // the empty reign goes
+		if err := x.log.TruncateTo(3, "test"); err != nil { // drops the empty epoch
 			t.Fatal(err)
 		}
 		for o := int64(3); o < 6; o++ {

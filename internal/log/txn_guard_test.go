@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// guarded takes a guard for b, which there must be.
+// guarded returns the guard for b and fails if none is needed.
 func (x *tester) guarded(b record.Batch, v2 bool) TxnGuard {
 	x.t.Helper()
 	g, err := x.log.GuardTxn(b, v2)
@@ -26,8 +26,8 @@ func (x *tester) verified(b record.Batch, g TxnGuard) (AppendInfo, error) {
 	return x.try(b, 0, AppendOptions{Guard: g})
 }
 
-// A marker that comes while the coordinator is asked ends the transaction that the answer is about: the batch that comes
-// with it is refused, and one that was asked about since is not (coordinator answers that are late).
+// A marker written during verification invalidates the guard, so a late coordinator response cannot admit the batch. A
+// new verification succeeds.
 func TestT022_marker_ends_a_verification(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -44,7 +44,7 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	if info, err := x.verified(b, again); err != nil || info.BaseOffset != 1 {
 		t.Errorf("%+v, %v", info, err)
 	}
-	// The transaction is open, and nobody need be asked again, with a guard that is spent or without.
+	// An ongoing transaction needs no further verification, with or without the used guard.
 	if g, err := x.log.GuardTxn(idempotent(1, 0, 2, 1, true), false); err != nil || g.Held() {
 		t.Errorf("in an open transaction: %v, %v", g, err)
 	}
@@ -54,7 +54,7 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	if len(x.log.guards) != 0 {
 		t.Errorf("%d guards are left", len(x.log.guards))
 	}
-	// Nor about a duplicate, whatever has become of its transaction since.
+	// A duplicate needs no verification, even after its transaction has ended.
 	x.end(marker(1, 0, true, 0))
 	if g, err := x.log.GuardTxn(idempotent(1, 0, 2, 1, true), false); err != nil || g.Held() {
 		t.Errorf("duplicate: %v, %v", g, err)
@@ -67,8 +67,8 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	}
 }
 
-// TestT023_marker_of_the_transaction_before: under transaction.version 2 the next transaction may be verified before the
-// marker of the last one comes, which has the same epoch: it leaves the guard.
+// TestT023_marker_of_previous_transaction: in transaction.version 2, a late marker of the previous transaction has the
+// new transaction's epoch and keeps its guard.
 func TestT023_marker_of_the_transaction_before(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -84,7 +84,7 @@ func TestT023_marker_of_the_transaction_before(t *testing.T) {
 	if info, err := x.verified(next, g); err != nil || info.BaseOffset != 3 {
 		t.Errorf("%+v, %v", info, err)
 	}
-	// A marker of a later epoch is about this one.
+	// A marker with a higher epoch does end this transaction.
 	after := idempotent(1, 2, 0, 1, true)
 	g = x.guarded(after, true)
 	if _, err := x.log.AppendAsLeader(marker(1, 3, false, 0), 0, AppendOptions{Origin: OriginCoordinator, TxnV2: true}); err != nil {
@@ -95,9 +95,8 @@ func TestT023_marker_of_the_transaction_before(t *testing.T) {
 	}
 }
 
-// Of several batches that are verified at once the lowest sequence goes first: a higher one is refused until it is there,
-// since it could not be written after. A bumped epoch begins anew. A guard counts for one epoch: an open transaction of an
-// older one lets nobody in.
+// Among batches being verified, higher sequences are rejected until the lowest is appended. An epoch bump resets this,
+// and an open transaction of an older epoch does not skip verification.
 func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -127,8 +126,8 @@ func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 	}
 }
 
-// A producer of transaction.version 2 that the log does not know begins at sequence 0; another may begin anywhere. Switched
-// off, verification lets in what is not verified, but for transactions of version 2, which are asked about all the same.
+// An unknown producer must start at sequence 0 only in transaction.version 2. Disabling verification admits unverified
+// batches, but version 2 still uses guards.
 func TestVerificationOff(t *testing.T) {
 	t.Parallel()
 	for _, strict := range []bool{true, false} {
@@ -154,7 +153,7 @@ func TestVerificationOff(t *testing.T) {
 	}
 }
 
-// Guards that nothing came of are forgotten with the producers, and there are never more than so many.
+// Unused guards expire with producers, and their number is bounded.
 func TestGuardsAreForgotten(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{ProducerExpirationMs: 1000}).open()
@@ -179,7 +178,7 @@ func TestGuardsAreForgotten(t *testing.T) {
 	}
 }
 
-// A producer whose epoch is used up is fenced with the last one there is, also by a marker that finds its transaction open.
+// A marker at the maximum producer epoch ends an open transaction without a bump.
 func TestMarkerOfTheLastEpoch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
@@ -192,8 +191,8 @@ func TestMarkerOfTheLastEpoch(t *testing.T) {
 	}
 }
 
-// A guard that a producer of one transaction version left behind goes by the version of the next producer: the marker of
-// the same epoch ends a transaction of the old version, and precedes one of version 2.
+// A leftover guard takes the transaction version of the next producer epoch. A marker with the same epoch clears a
+// version 1 guard but not a version 2 guard.
 func TestRaisedGuardTakesTheNewVersion(t *testing.T) {
 	t.Parallel()
 	for _, v2 := range []bool{false, true} {

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// damages are ways in which a file can come to harm; nil takes it away.
+// damages lists ways to corrupt a file; nil deletes it.
 var damages = map[string]func([]byte) []byte{
 	"deleted": nil,
 	"cut":     func(b []byte) []byte { return b[:max(0, len(b)-3)] },
@@ -23,8 +23,8 @@ var damages = map[string]func([]byte) []byte{
 	},
 }
 
-// mixedTransactions writes transactions of three producers over several segments: aborted, committed, and one that stays
-// open over the ends of some of them before it is aborted.
+// mixedTransactions writes committed and aborted transactions of three producers, including an aborted one that spans
+// segments.
 func mixedTransactions(x *tester) {
 	sequence := map[int64]int32{}
 	add := func(pid int64, n int) {
@@ -46,7 +46,7 @@ func mixedTransactions(x *tester) {
 	x.log.SetHighWatermark(x.leo())
 }
 
-// hidden reads from every offset as read_committed does, and fails unless it sees what the batches say was not aborted.
+// hidden checks that a read_committed read from each offset returns exactly the non-aborted batches.
 func hidden(t failer, x *tester, when string) {
 	t.Helper()
 	v := x.log.View()
@@ -83,8 +83,8 @@ func hidden(t failer, x *tester, when string) {
 	}
 }
 
-// Each kind of derived file, and each single transaction index, may be deleted, cut, zeroed or filled with noise while the
-// log is closed: what was aborted stays hidden, and no index holds anything else than before.
+// Aborted records stay hidden after any index or snapshot is deleted, truncated, zeroed or randomized. Rebuilt indexes
+// equal the originals.
 func TestS059_aborted_stays_hidden(t *testing.T) {
 	t.Parallel()
 	type target struct{ name, suffix string }
@@ -135,8 +135,8 @@ func TestS059_aborted_stays_hidden(t *testing.T) {
 	}
 }
 
-// What a lost transaction index costs is paid once: a large segment with markers and no abort has an empty one, from the
-// moment it is sealed or closed, and a small one or one without markers has none.
+// A large segment with markers but no aborts gets an empty transaction index when sealed or closed, to avoid rescans.
+// Small or non-transactional segments do not.
 func TestEmptyTxnIndexes(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 3 << 20, MaxMessageBytes: 2 << 20}).open()

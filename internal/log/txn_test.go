@@ -11,8 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// oracle computes from the batches alone what the log should say about transactions: the last stable offset, and
-// which data batches were aborted.
+// oracle computes the last stable offset and the aborted batches directly from the batches.
 func oracle(t failer, batches []record.Batch, hw int64) (lso int64, aborted map[int64]bool) {
 	lso, aborted = hw, map[int64]bool{}
 	open := map[int64][]record.Batch{}
@@ -45,8 +44,7 @@ func oracle(t failer, batches []record.Batch, hw int64) (lso int64, aborted map[
 	return lso, aborted
 }
 
-// visible filters batches as a read_committed consumer does: with the list of aborted transactions, by producer, in
-// the order of their first offsets, each until its abort marker.
+// visible applies the read_committed consumer's filter to batches, using the aborted transaction list.
 func visible(t failer, batches []record.Batch, list []AbortedTxn) (out []int64) {
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(a, b AbortedTxn) int { return int(a.FirstOffset - b.FirstOffset) })
@@ -70,8 +68,8 @@ func visible(t failer, batches []record.Batch, list []AbortedTxn) (out []int64) 
 	return out
 }
 
-// Random transactions of several producers over rolls, truncations, restarts and crashes: the last stable offset
-// and what a read_committed reader sees, from any offset, are those that the batches alone tell (P6, P11).
+// The last stable offset and read_committed results match the oracle under random transactions, rolls, truncations,
+// restarts and crashes (P6, P11).
 func TestTransactionsAgainstOracle(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -156,7 +154,7 @@ func checkTransactions(t *rapid.T, x *tester) (hw int64) {
 	return v.HighWatermark
 }
 
-// A cut takes the marker that aborted a transaction, and with it the abort: the same records can be committed after.
+// Truncating an abort marker reopens its transaction, which can then commit.
 func TestCutTakesAnAbortBack(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()

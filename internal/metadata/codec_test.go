@@ -30,8 +30,7 @@ var (
 	inc = seq(0x40)
 )
 
-// Each worked example of the metadata formats: encoding gives its bytes, decoding its fields, and encoding
-// these again the same bytes.
+// Each reference metadata record encodes to and decodes from its expected bytes.
 func TestM001_worked_examples(t *testing.T) {
 	t.Parallel()
 	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1}, RemovingReplicas: []int32{}, AddingReplicas: []int32{},
@@ -148,8 +147,7 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 	}
 }
 
-// Every record at every version with random fields and unknown tags comes back from its bytes, and every
-// shorter text of these bytes is an error.
+// Every record round-trips at every version with random fields and unknown tags. Any truncated encoding is an error.
 func TestM002_random_round_trip(t *testing.T) {
 	t.Parallel()
 	if len(schemas) != 27 {
@@ -181,8 +179,8 @@ func TestM002_random_round_trip(t *testing.T) {
 	})
 }
 
-// Faults of a record's frame have types of their own: frame 0 and 2, key 6, a version above the range, a
-// byte too many; and an unknown tag is kept apart.
+// Bad frame versions, unknown keys, unsupported versions and trailing bytes have distinct error types. Unknown tags are
+// preserved.
 func TestM002_typed_errors(t *testing.T) {
 	t.Parallel()
 	good, _ := AppendRecord(nil, &TopicRecord{Name: "foo", TopicID: tid}, 0)
@@ -223,8 +221,7 @@ func TestM002_typed_errors(t *testing.T) {
 	}
 }
 
-// Whatever the bytes, the decoders answer with a value or an error, and take memory in proportion; a value encodes
-// again, to bytes that mean the same.
+// Decoding arbitrary bytes uses memory proportional to the input, and accepted values round-trip.
 func FuzzDecodeRecord(f *testing.F) {
 	f.Add([]byte{1, 2, 0, 4, 'f', 'o', 'o'})
 	for _, s := range schemas {
@@ -284,7 +281,7 @@ func FuzzDecodeRecord(f *testing.F) {
 	})
 }
 
-// Any bytes are either one of the files beside the metadata log, which is written as it was read, or an error.
+// Arbitrary bytes either fail to parse or round-trip as meta.properties or quorum-state.
 func FuzzFiles(f *testing.F) {
 	f.Add([]byte("#\nversion=1\nnode.id=1\ncluster.id=abc\ndirectory.id=AAAAAAAAAAAAAAAAAAAAAQ\n"))
 	f.Add([]byte(`{"leaderId":1,"leaderEpoch":3,"votedId":-1,"data_version":1}`))

@@ -97,10 +97,10 @@ type Voters struct {
 
 // ControlType implements ControlRecord.
 func (*LeaderChange) ControlType() ControlType   { return ControlLeaderChange }
-func (*SnapshotHeader) ControlType() ControlType { return ControlSnapshotHeader } // ControlType implements ControlRecord.
-func (*SnapshotFooter) ControlType() ControlType { return ControlSnapshotFooter } // ControlType implements ControlRecord.
-func (*KRaftVersion) ControlType() ControlType   { return ControlKRaftVersion }   // ControlType implements ControlRecord.
-func (*Voters) ControlType() ControlType         { return ControlVoters }         // ControlType implements ControlRecord.
+func (*SnapshotHeader) ControlType() ControlType { return ControlSnapshotHeader }
+func (*SnapshotFooter) ControlType() ControlType { return ControlSnapshotFooter }
+func (*KRaftVersion) ControlType() ControlType   { return ControlKRaftVersion }
+func (*Voters) ControlType() ControlType         { return ControlVoters }
 
 var controlSchemas = func() map[ControlType]*schema {
 	out := map[ControlType]*schema{}

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// sameState compares what two images would write into a snapshot.
+// sameState compares the snapshot encodings of two images.
 func sameState(t testing.TB, got, want *Image) {
 	t.Helper()
 	a, errA := got.Encoded()
@@ -41,7 +41,7 @@ func replayAll(t testing.TB, img *Image, from int64, recs []Record) *Image {
 	return d.Apply(from+int64(len(recs))-1, 1)
 }
 
-// sampleLog has one of everything that an image holds, changed and removed again.
+// sampleLog returns records that create, change and remove every kind of metadata.
 func sampleLog() []Record {
 	change := NewPartitionChange(tid, 0)
 	change.ISR, change.Leader = []int32{2}, 2
@@ -94,8 +94,7 @@ func sampleLog() []Record {
 	}
 }
 
-// One list of records, cut into deltas in every way, makes the same image; and an image that was kept is
-// never changed by what comes after it.
+// Any split of the records into deltas yields the same image, and earlier images never change.
 func TestImageThroughEverySplit(t *testing.T) {
 	t.Parallel()
 	recs := sampleLog()
@@ -126,7 +125,7 @@ func TestImageThroughEverySplit(t *testing.T) {
 	})
 }
 
-// Loading the records of a snapshot alone gives the image that the log gives.
+// Replaying a snapshot yields the same image as replaying the log.
 func TestM006_snapshot_round_trip(t *testing.T) {
 	t.Parallel()
 	img := replayAll(t, EmptyImage(), 0, sampleLog())
@@ -158,8 +157,8 @@ func TestM006_snapshot_round_trip(t *testing.T) {
 	sameState(t, replayAll(t, EmptyImage(), 0, recs), img)
 }
 
-// Partition changes: the partition epoch always rises, the leader epoch when a leader is named, even the same
-// one; replicas without directories are somewhere; clearing the ELR is a hidden change.
+// Every partition change bumps the partition epoch, including ClearELR. Naming a leader, even the same one, bumps the
+// leader epoch. Missing directories default to DirMigrating.
 func TestReplayPartitionRules(t *testing.T) {
 	t.Parallel()
 	p := newPartition(&PartitionRecord{TopicID: tid, Replicas: []int32{1, 2}, ISR: []int32{1, 2}, Leader: 1, LeaderEpoch: 4, PartitionEpoch: 6})
@@ -191,7 +190,7 @@ func TestReplayPartitionRules(t *testing.T) {
 	}
 }
 
-// Records that do not fit the state are errors with their offset, not no-ops.
+// Records that are inconsistent with the state return an error with their offset.
 func TestReplayRefusals(t *testing.T) {
 	t.Parallel()
 	for _, rec := range []Record{
@@ -219,7 +218,7 @@ func TestReplayRefusals(t *testing.T) {
 	}
 }
 
-// An open transaction is not shown, its abort leaves no change behind, and offsets go on.
+// An open metadata transaction is hidden from the stable image. An abort discards its changes but advances the offset.
 func TestM042_transactions_are_shown_whole(t *testing.T) {
 	t.Parallel()
 	base := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
@@ -300,7 +299,7 @@ func TestMapAgainstModel(t *testing.T) {
 	}
 }
 
-// Ids are read back from their text, reserved ones are known, generated ones are never reserved nor hold a dash.
+// UUIDs round-trip as text and reserved ones are recognized. Generated ones are never reserved and contain no dash.
 func TestUUID(t *testing.T) {
 	t.Parallel()
 	random := rand.NewChaCha8([32]byte{1})
@@ -325,7 +324,7 @@ func TestUUID(t *testing.T) {
 	}
 }
 
-// meta.properties: versions, required keys, reserved directory ids.
+// Parsing meta.properties checks the version, required keys and reserved directory IDs.
 func TestM003_meta_properties(t *testing.T) {
 	t.Parallel()
 	for text, key := range map[string]string{
@@ -360,7 +359,7 @@ func TestM003_meta_properties(t *testing.T) {
 	}
 }
 
-// The version of each record follows from the level; downgrades across a level that changed what is stored lose it.
+// Record versions follow metadata.version, and a downgrade across a format change is reported as lossy.
 func TestM011_record_versions_by_level(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -393,7 +392,7 @@ func TestM011_record_versions_by_level(t *testing.T) {
 	}
 }
 
-// A log of another release may finalize what this one does not serve; that is told by name and range.
+// An unsupported finalized feature is reported with its name and supported range.
 func TestUnsupportedFeatures(t *testing.T) {
 	t.Parallel()
 	img := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
@@ -407,8 +406,7 @@ func TestUnsupportedFeatures(t *testing.T) {
 	}
 }
 
-// An image does not keep those before it: a node that runs for long, with a no-op record every half second, would hold all
-// there ever were.
+// An image does not retain its predecessors, which would leak memory with every no-op record.
 func TestImagesDoNotKeepThoseBefore(t *testing.T) {
 	gone := make(chan struct{})
 	img := func() *Image {

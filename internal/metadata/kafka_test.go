@@ -30,7 +30,7 @@ func readBatches(t *testing.T, path string) (out []logged) {
 		base := int64(binary.BigEndian.Uint64(b))
 		size := 12 + int(binary.BigEndian.Uint32(b[8:]))
 		if base == 0 && size == 12 {
-			break // preallocated rest
+			break // preallocated tail
 		}
 		control := b[22]&0x20 != 0
 		count := int(binary.BigEndian.Uint32(b[57:]))
@@ -104,8 +104,7 @@ func replayFile(t *testing.T, path string) *Image {
 	return d.Apply(last, 1)
 }
 
-// A metadata log and snapshots that Apache Kafka 4.4 wrote are read record by record, are written back to
-// the same bytes, and make the image that the workload describes.
+// A metadata log and snapshots from Kafka 4.4 decode, re-encode to the same bytes and yield the expected image.
 func TestM010_kafka_log_and_snapshots(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(kafkaDir, "__cluster_metadata-0")
@@ -165,7 +164,7 @@ func TestM010_kafka_log_and_snapshots(t *testing.T) {
 	sameState(t, replayFile(t, snapshots[0]), upTo.Apply(end-1, 1))
 }
 
-// Kafka's meta.properties and quorum-state are read, and written so that they say the same.
+// Kafka's meta.properties and quorum-state files round-trip.
 func TestM009_kafka_side_files(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile(filepath.Join(kafkaDir, "meta.properties"))

@@ -279,32 +279,32 @@ type UnregisterControllerRecord struct {
 
 // RecordKey implements Record.
 func (*RegisterBrokerRecord) RecordKey() int16            { return 0 }
-func (*UnregisterBrokerRecord) RecordKey() int16          { return 1 }  // RecordKey implements Record.
-func (*TopicRecord) RecordKey() int16                     { return 2 }  // RecordKey implements Record.
-func (*PartitionRecord) RecordKey() int16                 { return 3 }  // RecordKey implements Record.
-func (*ConfigRecord) RecordKey() int16                    { return 4 }  // RecordKey implements Record.
-func (*PartitionChangeRecord) RecordKey() int16           { return 5 }  // RecordKey implements Record.
-func (*FenceBrokerRecord) RecordKey() int16               { return 7 }  // RecordKey implements Record.
-func (*UnfenceBrokerRecord) RecordKey() int16             { return 8 }  // RecordKey implements Record.
-func (*RemoveTopicRecord) RecordKey() int16               { return 9 }  // RecordKey implements Record.
-func (*DelegationTokenRecord) RecordKey() int16           { return 10 } // RecordKey implements Record.
-func (*UserScramCredentialRecord) RecordKey() int16       { return 11 } // RecordKey implements Record.
-func (*FeatureLevelRecord) RecordKey() int16              { return 12 } // RecordKey implements Record.
-func (*ClientQuotaRecord) RecordKey() int16               { return 14 } // RecordKey implements Record.
-func (*ProducerIDsRecord) RecordKey() int16               { return 15 } // RecordKey implements Record.
-func (*BrokerRegistrationChangeRecord) RecordKey() int16  { return 17 } // RecordKey implements Record.
-func (*AccessControlEntryRecord) RecordKey() int16        { return 18 } // RecordKey implements Record.
-func (*RemoveAccessControlEntryRecord) RecordKey() int16  { return 19 } // RecordKey implements Record.
-func (*NoOpRecord) RecordKey() int16                      { return 20 } // RecordKey implements Record.
-func (*ZkMigrationStateRecord) RecordKey() int16          { return 21 } // RecordKey implements Record.
-func (*RemoveUserScramCredentialRecord) RecordKey() int16 { return 22 } // RecordKey implements Record.
-func (*BeginTransactionRecord) RecordKey() int16          { return 23 } // RecordKey implements Record.
-func (*EndTransactionRecord) RecordKey() int16            { return 24 } // RecordKey implements Record.
-func (*AbortTransactionRecord) RecordKey() int16          { return 25 } // RecordKey implements Record.
-func (*RemoveDelegationTokenRecord) RecordKey() int16     { return 26 } // RecordKey implements Record.
-func (*RegisterControllerRecord) RecordKey() int16        { return 27 } // RecordKey implements Record.
-func (*ClearELRRecord) RecordKey() int16                  { return 28 } // RecordKey implements Record.
-func (*UnregisterControllerRecord) RecordKey() int16      { return 29 } // RecordKey implements Record.
+func (*UnregisterBrokerRecord) RecordKey() int16          { return 1 }
+func (*TopicRecord) RecordKey() int16                     { return 2 }
+func (*PartitionRecord) RecordKey() int16                 { return 3 }
+func (*ConfigRecord) RecordKey() int16                    { return 4 }
+func (*PartitionChangeRecord) RecordKey() int16           { return 5 }
+func (*FenceBrokerRecord) RecordKey() int16               { return 7 }
+func (*UnfenceBrokerRecord) RecordKey() int16             { return 8 }
+func (*RemoveTopicRecord) RecordKey() int16               { return 9 }
+func (*DelegationTokenRecord) RecordKey() int16           { return 10 }
+func (*UserScramCredentialRecord) RecordKey() int16       { return 11 }
+func (*FeatureLevelRecord) RecordKey() int16              { return 12 }
+func (*ClientQuotaRecord) RecordKey() int16               { return 14 }
+func (*ProducerIDsRecord) RecordKey() int16               { return 15 }
+func (*BrokerRegistrationChangeRecord) RecordKey() int16  { return 17 }
+func (*AccessControlEntryRecord) RecordKey() int16        { return 18 }
+func (*RemoveAccessControlEntryRecord) RecordKey() int16  { return 19 }
+func (*NoOpRecord) RecordKey() int16                      { return 20 }
+func (*ZkMigrationStateRecord) RecordKey() int16          { return 21 }
+func (*RemoveUserScramCredentialRecord) RecordKey() int16 { return 22 }
+func (*BeginTransactionRecord) RecordKey() int16          { return 23 }
+func (*EndTransactionRecord) RecordKey() int16            { return 24 }
+func (*AbortTransactionRecord) RecordKey() int16          { return 25 }
+func (*RemoveDelegationTokenRecord) RecordKey() int16     { return 26 }
+func (*RegisterControllerRecord) RecordKey() int16        { return 27 }
+func (*ClearELRRecord) RecordKey() int16                  { return 28 }
+func (*UnregisterControllerRecord) RecordKey() int16      { return 29 }
 
 // schema describes a record type.
 type schema struct {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// hundred is a batch of 100 records of 1 KiB, half compressible.
+// hundred returns a batch of 100 half-compressible 1 KiB records.
 func hundred(codec Codec) Batch {
 	rng := rand.New(rand.NewPCG(3, 4))
 	bld := NewBuilder(BuilderOptions{Codec: codec})
@@ -20,9 +20,8 @@ func hundred(codec Codec) Batch {
 	return bld.Bytes()
 }
 
-// The produce path of an uncompressed batch allocates nothing; nor does a walk over its records, nor, once
-// pools are warm, over those of the block codecs.
-// (Not parallel: it measures allocation.)
+// Validating and iterating an uncompressed batch does not allocate, nor does iterating block codecs with warm pools.
+// Not parallel: it measures allocation.
 func TestNoAllocations(t *testing.T) {
 	b := hundred(None)
 	opts := topic()
@@ -48,7 +47,7 @@ func TestNoAllocations(t *testing.T) {
 			}
 			it.Close()
 		})
-		if n > 20 { // a hundred records: none of them costs one
+		if n > 20 { // 100 records, so no per-record allocation
 			t.Errorf("%v: %v allocations for 100 records", codec, n)
 		}
 		t.Logf("%v: %v allocations for 100 records", codec, n)
@@ -74,7 +73,7 @@ func BenchmarkValidate(b *testing.B) {
 	}
 }
 
-// Small records: what a record costs, not what a byte does.
+// Measures the per-record cost, using small records.
 func BenchmarkValidateSmall(b *testing.B) {
 	for _, codec := range []Codec{None, LZ4} {
 		b.Run(codec.String(), func(b *testing.B) {

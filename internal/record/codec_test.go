@@ -17,7 +17,7 @@ import (
 	"github.com/pierrec/lz4/v4"
 )
 
-// compressed is data as one of the codecs writes it.
+// compressed returns data compressed with c.
 func compressed(t testing.TB, c Codec, data []byte) []byte {
 	t.Helper()
 	if c == None {
@@ -54,7 +54,7 @@ func decompressed(c Codec, payload []byte) ([]byte, error) {
 	return io.ReadAll(d)
 }
 
-// corpus is data that compresses well, badly and not at all, of sizes around the codecs' blocks.
+// corpus returns data of varying compressibility, with sizes around the codecs' block sizes.
 func corpus() [][]byte {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var out [][]byte
@@ -72,7 +72,7 @@ func corpus() [][]byte {
 	return out
 }
 
-// Every codec at every level gives back what went in, and other people's decoders read it too.
+// Every codec round-trips at every level, and third-party decoders accept the output.
 func TestRoundTripEveryLevel(t *testing.T) {
 	t.Parallel()
 	levels := map[Codec][]int{Gzip: {DefaultLevel, -1, 1, 6, 9}, Snappy: {DefaultLevel}, LZ4: {DefaultLevel, 1, 9, 12, 17},
@@ -116,7 +116,7 @@ func TestRoundTripEveryLevel(t *testing.T) {
 	}
 }
 
-// B-039: snappy in one bare block, in chunks of any size, and in several streams after one another.
+// B-039: snappy is accepted as a raw block, as chunks of any size, and as concatenated streams.
 func TestB039_snappy_framings(t *testing.T) {
 	t.Parallel()
 	for _, data := range corpus() {
@@ -135,7 +135,7 @@ func TestB039_snappy_framings(t *testing.T) {
 			t.Fatal(len(data), err)
 		}
 	}
-	// S2's extension, the repeated offset, is not snappy: nobody else could read it.
+	// S2's repeat-offset extension is rejected, since other snappy decoders cannot read it.
 	for _, bad := range []string{"", "05", "ffffffffff01", "0a 04 6161 0101 0100", "08 04 6161 1503", "0600 61 0500",
 		"82534e4150505900 00000000 00000001 00000003 01 00 61", "82534e4150505900 00000001", "82534e4150505900 00000001 00000001 000000",
 		"82534e4150505900 00000001 00000001 00000004 01 00 61", "82534e4150505900 00000001 00000001 ffffffff 01 00 61"} {
@@ -173,8 +173,8 @@ func lz4Frame(flags, block byte, blocks ...[]byte) []byte {
 	return b
 }
 
-// S-016, B-133: lz4 with content size, block and content checksums is read; a wrong header or block checksum,
-// linked blocks, reserved bits, another version, a dictionary and bytes after the frame are refused.
+// S-016, B-133: LZ4 frames with content size and checksums are accepted. Bad checksums, linked blocks, reserved bits,
+// other versions, dictionaries and trailing bytes are rejected.
 func TestS016_lz4_flavours(t *testing.T) {
 	t.Parallel()
 	a := unhex(t, recordsA)
@@ -213,7 +213,7 @@ func TestS016_lz4_flavours(t *testing.T) {
 	wantCode(t, "block checksum", withPayload(t, LZ4, 2, wrongBlock), topic(), 87)
 }
 
-// B-133: frames of the lz4 library with its own choice of block size and checksums are read.
+// B-133: frames written by the LZ4 library with its own block sizes and checksums are accepted.
 func TestB133_lz4_of_others(t *testing.T) {
 	t.Parallel()
 	for _, size := range []lz4.BlockSize{lz4.Block64Kb, lz4.Block256Kb, lz4.Block1Mb, lz4.Block4Mb} {
@@ -239,8 +239,8 @@ func TestB133_lz4_of_others(t *testing.T) {
 	}
 }
 
-// S-017: gzip of two members gives both their records; bytes after the last record, a damaged trailer and
-// unknown codecs are refused.
+// S-017: both members of a two-member gzip stream are read. Trailing bytes, a corrupt trailer and unknown codecs are
+// rejected.
 func TestS017_gzip_members(t *testing.T) {
 	t.Parallel()
 	a := unhex(t, recordsA)
@@ -274,7 +274,7 @@ func TestS017_gzip_members(t *testing.T) {
 	}
 }
 
-// Zstd in several frames, with skippable ones, with and without sizes and checksums; no dictionaries.
+// Multiple and skippable zstd frames are accepted, with or without sizes and checksums. Dictionaries are rejected.
 func TestZstdFrames(t *testing.T) {
 	t.Parallel()
 	a := unhex(t, recordsA)
@@ -305,7 +305,7 @@ func TestZstdFrames(t *testing.T) {
 
 func slicesConcat(parts ...[]byte) []byte { return bytes.Join(parts, nil) }
 
-// bomb is a record of n zeros in a payload of the codec, much smaller than it.
+// bomb returns a small compressed batch with a record of n zeros.
 func bomb(t testing.TB, codec Codec, length int32, n int) Batch {
 	t.Helper()
 	var out outBuf
@@ -326,7 +326,7 @@ func bomb(t testing.TB, codec Codec, length int32, n int) Batch {
 	return withPayload(t, codec, 1, out.b)
 }
 
-// allocated is how many bytes f makes the process allocate.
+// allocated returns the bytes allocated while f runs.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -335,8 +335,7 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// S-019: a small batch that declares or holds an enormous record is refused at once, at no cost in memory.
-// (Not parallel: it measures allocation.)
+// S-019: a decompression bomb is rejected early and with little memory. Not parallel: it measures allocation.
 func TestS019_bombs(t *testing.T) {
 	opts := topic()
 	opts.MaxMessageBytes = 4 << 20
@@ -371,7 +370,7 @@ func TestS019_bombs(t *testing.T) {
 			t.Errorf("%v: %d bytes allocated by iterators", codec, n)
 		}
 	}
-	// A bare snappy block must prove its size before it is allocated.
+	// A raw snappy block's declared size is verified before allocation.
 	lie := append(binary.AppendUvarint(nil, 1<<31-1), 0, 0)
 	if n := allocated(func() { wantCode(t, "snappy", withPayload(t, Snappy, 1, lie), opts, 87) }); n > 1<<20 {
 		t.Errorf("snappy: %d bytes allocated", n)
@@ -384,7 +383,7 @@ func TestS019_bombs(t *testing.T) {
 	}); n > 8<<20 {
 		t.Errorf("bare snappy block over the limit: %d bytes allocated", n)
 	}
-	// So must a zstd window, and a content size.
+	// The same holds for a zstd window and content size.
 	a := unhex(t, recordsA)
 	for descriptor, want := range map[string]int{"00 88": 0, "a0 00000008": 87} {
 		frame := slicesConcat(unhex(t, "28b52ffd"+descriptor), []byte{byte(len(a)<<3 | 1), 0, 0}, a)
@@ -395,7 +394,7 @@ func TestS019_bombs(t *testing.T) {
 	}
 }
 
-// The limit on decompressed bytes is exact, and is told apart from a damaged stream.
+// The decompression limit is exact, and its error differs from that of a corrupt stream.
 func TestMaxDecompressed(t *testing.T) {
 	t.Parallel()
 	for _, codec := range []Codec{Gzip, Snappy, LZ4, Zstd} {
@@ -431,8 +430,7 @@ func TestCodecNames(t *testing.T) {
 	}
 }
 
-// A record with more headers than memory should be spent on is refused, by validation and by every walk.
-// (Not parallel: it measures allocation.)
+// Validation and all iterators reject a record with more than maxHeaders. Not parallel: it measures allocation.
 func TestTooManyHeaders(t *testing.T) {
 	record := func(n int32) Batch {
 		body := appendVarint([]byte{0, 0, 0, 1, 1}, n)
@@ -454,8 +452,8 @@ func TestTooManyHeaders(t *testing.T) {
 	}
 }
 
-// Stamps gives offsets and times without holding a record, in either timestamp type and after cleaning.
-// (Not parallel: it measures allocation.)
+// Stamps streams offsets and timestamps without buffering records, for both timestamp types and compacted batches. Not
+// parallel: it measures allocation.
 func TestStamps(t *testing.T) {
 	stamps := func(b Batch) (out []Stamp, err error) {
 		for s, e := range b.Stamps(Limits{}) {
@@ -486,7 +484,7 @@ func TestStamps(t *testing.T) {
 	}
 	large := bomb(t, Zstd, 64<<20, 64<<20-5)
 	if n := allocated(func() {
-		if _, err := stamps(large); code(err) != 87 { // not quite a record: what matters is that all of it was passed over
+		if _, err := stamps(large); code(err) != 87 { // malformed, but only detected after skipping all of it
 			t.Error(err)
 		}
 	}); n > 16<<20 {
@@ -494,8 +492,8 @@ func TestStamps(t *testing.T) {
 	}
 }
 
-// A frame that allows blocks of 4 MiB, as other people's clients write, takes no more memory to read than what is in it; what does
-// become large is read all the same, and a corrupt block ends.
+// An LZ4 frame that declares 4 MiB blocks needs memory only for its actual content. Large blocks still decode, and
+// corrupt ones fail.
 func TestLZ4LargeBlocksOfSmallBatches(t *testing.T) {
 	frame := func(data []byte) []byte {
 		var out bytes.Buffer
@@ -537,7 +535,7 @@ func TestLZ4LargeBlocksOfSmallBatches(t *testing.T) {
 		t.Errorf("%d bytes were allocated to read 15 KB", each)
 	}
 	for _, size := range []int{100, 60 << 10, 70 << 10, 1 << 20, 4<<20 - 1, 4 << 20, 4<<20 + 1, 9 << 20} {
-		want := make([]byte, size) // all alike: 255 times less
+		want := make([]byte, size) // zeros compress 255:1
 		if got, err := read(frame(want)); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%d bytes: %d, %v", size, len(got), err)
 		}

@@ -16,10 +16,10 @@ func addExamples(f *testing.F) {
 	}
 }
 
-// FuzzBatch: over any bytes,
-//   - Batches yields whole, adjoining batches and ends without panic; an error is a CorruptError and comes last;
-//   - no accessor panics on what it yields;
-//   - walking the records yields no more than the count, and an error is an InvalidRecordError and comes last.
+// FuzzBatch checks that, for arbitrary bytes:
+//   - Batches yields complete, adjacent batches, then at most one *CorruptError;
+//   - no accessor panics;
+//   - Records yields at most Count records, then at most one *InvalidRecordError.
 func FuzzBatch(f *testing.F) {
 	addExamples(f)
 	f.Add(append(unhex(f, exampleA), unhex(f, exampleD)[:70]...))
@@ -65,11 +65,11 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-// FuzzRecords: any bytes as the records of a batch, in any codec and with any count,
-//   - are accepted by the validator only if the iterator reads them too, with offsets 0, 1, 2...;
-//   - are accepted by both or by neither, apart from those offsets, and Stamps agrees with the iterator;
-//   - come out the same after conversion to any codec;
-//   - are left alone when refused.
+// FuzzRecords checks that, for arbitrary record bytes, codec and count:
+//   - the validator accepts exactly the batches that the iterator reads with consecutive offsets;
+//   - Stamps agrees with the iterator;
+//   - conversion to any codec preserves the records;
+//   - a rejected batch is unchanged.
 func FuzzRecords(f *testing.F) {
 	for _, s := range []string{exampleA, exampleC, exampleD, exampleE, exampleS} {
 		b := Batch(unhex(f, s))
@@ -136,8 +136,7 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// fuzzDecompress: any payload either fails or decodes to bytes which, compressed again, decode to themselves;
-// never more is held than the limit, however little the payload is.
+// fuzzDecompress checks that any payload either fails or round-trips, within the decompression limit.
 func fuzzDecompress(f *testing.F, codec Codec) {
 	for _, data := range corpus() {
 		if len(data) < 1000 {
@@ -181,10 +180,9 @@ func FuzzDecompressSnappy(f *testing.F) { fuzzDecompress(f, Snappy) }
 func FuzzDecompressLZ4(f *testing.F)    { fuzzDecompress(f, LZ4) }
 func FuzzDecompressZstd(f *testing.F)   { fuzzDecompress(f, Zstd) }
 
-// FuzzSplitProduce: any record bytes of a request
-//   - are split into a prefix that is exactly as long as its header says, or refused with 2 or 87;
-//   - and the split, whatever it is, is accepted with a right CRC and its own count, or refused with one of
-//     the codes of the table, and then unchanged.
+// FuzzSplitProduce checks that arbitrary Produce data either splits at its length field or fails with CORRUPT_MESSAGE
+// or INVALID_RECORD. The batch then either validates with a correct CRC and count, or is rejected unchanged with a
+// known error.
 func FuzzSplitProduce(f *testing.F) {
 	addExamples(f)
 	f.Add(append(unhex(f, exampleA), unhex(f, exampleA)[:20]...))

@@ -10,7 +10,7 @@ import (
 
 const ts0 = int64(1700000000000)
 
-// unhex reads hex with blanks in it.
+// unhex decodes hex, ignoring spaces.
 func unhex(t testing.TB, s string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.NewReplacer(" ", "", "\n", "", "\t", "", "|", "").Replace(s))
@@ -20,7 +20,7 @@ func unhex(t testing.TB, s string) []byte {
 	return b
 }
 
-// The worked examples of the batch format, field by field.
+// Reference encodings of batches, with spaces between fields.
 const (
 	recordsA = `14 00 00 00 04 6b31 04 7631 00   14 00 0a 02 04 6b32 04 7632 00`
 
@@ -77,7 +77,7 @@ func collect(b Batch, l Limits) ([]*Record, error) {
 	return rs, nil
 }
 
-// The checksum is CRC32C, by its published check value.
+// The checksum matches the published CRC32C check value.
 func TestCRC32C(t *testing.T) {
 	t.Parallel()
 	if got := crc32.Checksum([]byte("123456789"), castagnoli); got != 0xe3069283 {
@@ -85,7 +85,7 @@ func TestCRC32C(t *testing.T) {
 	}
 }
 
-// xxHash32 by its published check values, and by the header byte of the usual LZ4 frame.
+// xxhash32 matches the published test vectors and the standard LZ4 header checksum.
 func TestXXHash32(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]uint32{"": 0x02cc5d05, "a": 0x550d7456, "abc": 0x32d153ff,
@@ -124,8 +124,8 @@ func TestExampleA(t *testing.T) {
 	}
 }
 
-// Example A stored at offset 100 in epoch 7 changes the first 16 bytes only; on a LogAppendTime topic also
-// attributes, largest timestamp and CRC.
+// Storing example A at offset 100 in epoch 7 changes only its first 16 bytes. LogAppendTime also changes the
+// attributes, max timestamp and CRC.
 func TestExampleAStored(t *testing.T) {
 	t.Parallel()
 	b := example(t, exampleA)
@@ -201,7 +201,7 @@ func TestExamplesDES(t *testing.T) {
 	}
 }
 
-// Examples F and G: what the cleaner leaves, built and read.
+// Examples F and G: compacted batches are built and read byte for byte.
 func TestExamplesFG(t *testing.T) {
 	t.Parallel()
 	horizon := ts0 + 86400000
@@ -233,7 +233,7 @@ func TestExamplesFG(t *testing.T) {
 	}
 }
 
-// Varints by the format's vectors, both ways, and the malformed ones.
+// Varints round-trip against test vectors, and malformed ones are rejected.
 func TestVarint(t *testing.T) {
 	t.Parallel()
 	for v, enc := range map[int32]string{0: "00", -1: "01", 1: "02", 63: "7e", -64: "7f", 64: "8001", -65: "8101",
@@ -270,7 +270,7 @@ func TestVarint(t *testing.T) {
 	}
 }
 
-// A batch is exactly as long as it says; one without records has no codec.
+// A batch's length field matches its size, and an empty batch has no codec.
 func TestLengthAndEmpty(t *testing.T) {
 	t.Parallel()
 	if err := edit(append(example(t, exampleA), 0), func(Batch) {}).VerifyCRC(); code(err) != 2 {
@@ -284,7 +284,7 @@ func TestLengthAndEmpty(t *testing.T) {
 	}
 }
 
-// Sequence numbers go from the largest int32 to 0, and back.
+// Sequence numbers wrap between math.MaxInt32 and 0 in both directions.
 func TestSequenceWraps(t *testing.T) {
 	t.Parallel()
 	for _, v := range []struct{ seq, n, want int32 }{{2147483646, 3, 1}, {2147483647, 1, 0}, {0, 5, 5}, {2147483646, 1, 2147483647}} {
@@ -330,7 +330,7 @@ func TestControlKey(t *testing.T) {
 	}
 }
 
-// Peek and Batches stop quietly at a cut and loudly at damage.
+// Peek and Batches distinguish a partial batch from a corrupt one.
 func TestPeekAndBatches(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)

@@ -8,8 +8,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Batches that decompress to much at once take turns: one that finds the memory taken waits, one that is
-// small does not, and all of it is given back. (Not parallel: the memory is the process's.)
+// Large decompressions wait for the memory semaphore and release it fully; small ones bypass it. Not parallel: the
+// semaphore is process-wide.
 func TestLargeBatchesTakeTurns(t *testing.T) {
 	opts := topic()
 	opts.MaxMessageBytes = 8 << 20
@@ -32,7 +32,7 @@ func TestLargeBatchesTakeTurns(t *testing.T) {
 			defer close(done)
 			wantCode(t, codec.String()+" large", large, opts, 87)
 		}()
-		// The byte that is left can be had until someone waits in line.
+		// TryAcquire succeeds until a waiter is queued.
 		for largeTurns.TryAcquire(1) {
 			largeTurns.Release(1)
 			select {

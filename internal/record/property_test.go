@@ -40,8 +40,8 @@ func drawRecords(t *rapid.T) []*Record {
 	return out
 }
 
-// Whatever is built is read back the same in every codec, passes validation unchanged, fits the size that was
-// promised, and survives conversion from any codec to any other.
+// Any built batch round-trips in every codec, passes validation unchanged, fits its size estimate and survives
+// conversion between codecs.
 func TestPropertyBuildIterateConvert(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -111,7 +111,7 @@ func TestPropertyBuildIterateConvert(t *testing.T) {
 	})
 }
 
-// One byte changed anywhere after the leader epoch never goes unnoticed.
+// Changing any byte after the leader epoch is detected.
 func TestPropertyOneByteChanged(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -123,7 +123,7 @@ func TestPropertyOneByteChanged(t *testing.T) {
 	})
 }
 
-// The sequence after the largest is 0: a batch may begin before it and end after it.
+// Sequence numbers may wrap inside a batch.
 func TestSequencesWrapInsideABatch(t *testing.T) {
 	t.Parallel()
 	b := NewBuilder(BuilderOptions{Producer: &Producer{ID: 1, Epoch: 0, BaseSequence: math.MaxInt32 - 1}})

@@ -6,8 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The quick pass over a record takes it exactly when the careful one does, and finds the same: of whole records, of cut
-// and damaged ones, and of anything at all.
+// The fast and slow record parsers agree on valid, truncated, corrupt and random input.
 func TestQuickAgreesWithCareful(t *testing.T) {
 	t.Parallel()
 	bytesOf := func(max int) *rapid.Generator[[]byte] { return rapid.SliceOfN(rapid.Byte(), 0, max) }

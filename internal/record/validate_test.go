@@ -10,12 +10,12 @@ import (
 	"testing"
 )
 
-// topic is the rules of a topic with default configuration at ts0.
+// topic returns the options of a default topic at time ts0.
 func topic() ValidateOptions {
 	return ValidateOptions{Now: ts0, BeforeMaxMs: math.MaxInt64, AfterMaxMs: 3600000, MaxMessageBytes: 1048588}
 }
 
-// edit is a copy of a batch with bytes changed and the CRC right again.
+// edit returns a modified copy of b with a recomputed CRC.
 func edit(b Batch, change func(Batch)) Batch {
 	c := b.Clone()
 	change(c)
@@ -26,7 +26,7 @@ func edit(b Batch, change func(Batch)) Batch {
 func set32(b Batch, at int, v int32) { binary.BigEndian.PutUint32(b[at:], uint32(v)) }
 func set64(b Batch, at int, v int64) { binary.BigEndian.PutUint64(b[at:], uint64(v)) }
 
-// withPayload is example A's header over other records.
+// withPayload returns example A's header with another payload.
 func withPayload(t testing.TB, codec Codec, count int32, payload []byte) Batch {
 	t.Helper()
 	b := append(example(t, exampleA)[:HeaderSize:HeaderSize], payload...)
@@ -38,7 +38,7 @@ func withPayload(t testing.TB, codec Codec, count int32, payload []byte) Batch {
 	return b
 }
 
-// produce is the path of a produced partition: split, then validate.
+// produce splits and validates records, as the Produce path does.
 func produce(records []byte, opts ValidateOptions) (Info, error) {
 	b, err := SplitProduce(bytes.Clone(records))
 	if err != nil {
@@ -47,7 +47,7 @@ func produce(records []byte, opts ValidateOptions) (Info, error) {
 	return ValidateForAppend(b, opts)
 }
 
-// Protocol codes that the errors stand for.
+// code maps an error to its protocol error code.
 func code(err error) int {
 	var (
 		corrupt *CorruptError
@@ -115,7 +115,7 @@ func listed(err error) []int32 {
 	return out
 }
 
-// S-001: batch A is stored as it came; only base offset and leader epoch are written over.
+// S-001: batch A is stored as sent, except for its base offset and leader epoch.
 func TestS001_stored_as_sent(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "A", example(t, exampleA), topic(), 0)
@@ -149,7 +149,7 @@ func TestS002_log_append_time(t *testing.T) {
 	}
 }
 
-// S-002, S-018: a batch that is compressed anew for a LogAppendTime topic has the flag and the append time too.
+// S-002, S-018: a batch recompressed for a LogAppendTime topic also gets the flag and the append time.
 func TestS002_log_append_time_of_a_rebuilt_batch(t *testing.T) {
 	t.Parallel()
 	for _, codec := range []Codec{None, Gzip, Snappy, LZ4, Zstd} {
@@ -175,7 +175,7 @@ func TestS002_log_append_time_of_a_rebuilt_batch(t *testing.T) {
 	}
 }
 
-// S-002: a batch whose largest timestamp happens to be the append time gets the flag all the same.
+// S-002: the LogAppendTime flag is set even if the max timestamp already equals the append time.
 func TestS002_log_append_time_as_sent(t *testing.T) {
 	t.Parallel()
 	for _, s := range []string{exampleA, exampleD, exampleE, exampleS} {
@@ -218,8 +218,7 @@ func TestS003_damage(t *testing.T) {
 	}
 }
 
-// S-004: a base offset other than 0 and a second batch are invalid; stray bytes that announce a longer batch
-// than they hold are dropped.
+// S-004: a nonzero base offset and a second batch are invalid. A trailing partial batch is ignored.
 func TestS004_one_batch_from_zero(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
@@ -238,7 +237,7 @@ func TestS004_one_batch_from_zero(t *testing.T) {
 	}
 }
 
-// S-005: a batch cut by one byte, null and empty records are invalid.
+// S-005: a batch truncated by one byte, null records and empty records are invalid.
 func TestS005_cut_null_empty(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
@@ -248,7 +247,7 @@ func TestS005_cut_null_empty(t *testing.T) {
 	wantCode(t, "empty", []byte{}, topic(), 87)
 }
 
-// S-006, B-028: header and records must agree on how many there are; offset deltas must count from 0.
+// S-006, B-028: the record count must match the header, and offset deltas must be consecutive from 0.
 func TestS006_counts(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
@@ -297,8 +296,8 @@ func TestS006_counts(t *testing.T) {
 	}
 }
 
-// S-007: a marker, a delete horizon, and a producer without a sequence are refused from clients; a
-// coordinator may write markers, at any base offset.
+// S-007: clients may not send markers, delete horizons or a producer ID without a sequence. Coordinators may write
+// markers at any base offset.
 func TestS007_not_from_clients(t *testing.T) {
 	t.Parallel()
 	b := example(t, exampleB)
@@ -315,7 +314,7 @@ func TestS007_not_from_clients(t *testing.T) {
 	wantBytes(t, info.Batch, example(t, exampleB))
 }
 
-// S-008: null key, null value and headers come back in order.
+// S-008: null keys, null values and header order are preserved.
 func TestS008_nulls_and_headers(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "C", example(t, exampleC), topic(), 0)
@@ -325,7 +324,7 @@ func TestS008_nulls_and_headers(t *testing.T) {
 	}
 }
 
-// build makes a batch of records with these timestamps; no key where the key is "-".
+// build returns a batch with the given timestamps and keys. The key "-" means null.
 func build(codec Codec, stamps []int64, keys ...string) Batch {
 	bld := NewBuilder(BuilderOptions{Codec: codec})
 	for i, ts := range stamps {
@@ -356,7 +355,7 @@ func TestS009_compacted_needs_keys(t *testing.T) {
 		}
 		wantCode(t, "with keys", build(codec, []int64{ts0, ts0}), opts, 0)
 	}
-	// The list is bounded, the reason is not lost.
+	// The error list is bounded without changing the error type.
 	bld := NewBuilder(BuilderOptions{Codec: Gzip})
 	for range MaxRecordErrors + 5 {
 		bld.Append(ts0, nil, nil, nil)
@@ -368,7 +367,7 @@ func TestS009_compacted_needs_keys(t *testing.T) {
 	}
 }
 
-// S-010: the limits of a record's time are inclusive; a time error wins over a key error and both are listed.
+// S-010: timestamp limits are inclusive. A timestamp error takes precedence over a missing key, and both are listed.
 func TestS010_timestamp_limits(t *testing.T) {
 	t.Parallel()
 	for _, codec := range allCodecs {
@@ -396,14 +395,14 @@ func TestS010_timestamp_limits(t *testing.T) {
 			wantCode(t, "far off", build(codec, []int64{ts}), topic(), 32)
 		}
 	}
-	// Deltas that overflow do not slip through.
+	// Overflowing deltas are rejected.
 	opts := topic()
 	opts.AfterMaxMs = math.MaxInt64
 	wantCode(t, "overflow", build(None, []int64{math.MaxInt64, -5}), opts, 32)
 }
 
-// S-011: no timestamp is fine; the LogAppendTime flag is refused on a LogAppendTime topic, and on a CreateTime
-// topic without a timestamp; with a good one it is cleared.
+// S-011: a missing timestamp is allowed. A client's LogAppendTime flag is cleared if the topic uses CreateTime and the
+// timestamp is valid, and rejected otherwise.
 func TestS011_timestamp_types(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "-1", build(None, []int64{-1, -1}), topic(), 0)
@@ -426,7 +425,7 @@ func TestS011_timestamp_types(t *testing.T) {
 	}
 }
 
-// S-012: a wrong largest timestamp in the header is corrected, with the first record that has the true one.
+// S-012: a wrong max timestamp in the header is corrected, and the first record with the real max is reported.
 func TestS012_max_timestamp_corrected(t *testing.T) {
 	t.Parallel()
 	for _, codec := range allCodecs {
@@ -441,7 +440,7 @@ func TestS012_max_timestamp_corrected(t *testing.T) {
 	}
 }
 
-// S-013, B-056: the limit counts the whole batch as sent, and again as rebuilt.
+// S-013, B-056: max.message.bytes applies to the whole batch, before and after recompression.
 func TestS013_size_limit(t *testing.T) {
 	t.Parallel()
 	opts := topic()
@@ -463,14 +462,14 @@ func TestS013_size_limit(t *testing.T) {
 		wantCode(t, "as rebuilt, one over", b, opts, 10)
 		opts.Convert = false
 	}
-	// Too large comes before corrupt: the size is known without reading.
+	// The size is checked before the CRC.
 	bad := example(t, exampleA)
 	bad[82] ^= 1
 	opts.MaxMessageBytes = 82
 	wantCode(t, "large and corrupt", bad, opts, 10)
 }
 
-// S-015, B-041: every codec is stored as it came, zstd from version 7 on.
+// S-015, B-041: batches are stored as sent in every codec. Zstd requires Produce v7.
 func TestS015_codecs_stored_as_sent(t *testing.T) {
 	t.Parallel()
 	batches := map[string]Batch{"D": example(t, exampleD), "E": example(t, exampleE), "S": example(t, exampleS),
@@ -494,8 +493,8 @@ func TestS015_codecs_stored_as_sent(t *testing.T) {
 	}
 }
 
-// S-018: compression.type converts when it names another codec, keeping producer fields and records; control
-// batches stay as they are, and a level alone converts nothing.
+// S-018: a different compression.type converts the batch and preserves producer fields and records. Control batches and
+// level-only differences are not converted.
 func TestS018_conversion(t *testing.T) {
 	t.Parallel()
 	opts := topic()
@@ -535,7 +534,7 @@ func TestS018_conversion(t *testing.T) {
 			}
 		}
 	}
-	// The first record's time becomes the base, whatever the producer used.
+	// Conversion rebases timestamps on the first record.
 	shifted := edit(example(t, exampleA), func(b Batch) { set64(b, atBaseTimestamp, ts0-1); b[63] = 2; b[74] = 0x0c })
 	info = wantCode(t, "other base", shifted, opts, 0)
 	if info.Batch.BaseTimestamp() != ts0 || !reflect.DeepEqual(mustRecords(t, info.Batch), mustRecords(t, example(t, exampleA))) {
@@ -543,7 +542,7 @@ func TestS018_conversion(t *testing.T) {
 	}
 }
 
-// S-020: unused attribute bits stay, until the broker has to write attributes.
+// S-020: unused attribute bits are preserved unless the broker rewrites the attributes.
 func TestS020_unused_attribute_bits(t *testing.T) {
 	t.Parallel()
 	b := edit(example(t, exampleA), func(b Batch) { b[atAttributes], b[atAttributes+1] = 0x01, 0x80 })
@@ -588,7 +587,7 @@ func TestOrderOfChecks(t *testing.T) {
 	}
 }
 
-// A refused batch is not changed, not even in part.
+// A rejected batch is not modified.
 func TestRefusedBatchUnchanged(t *testing.T) {
 	t.Parallel()
 	opts := topic()

@@ -2,7 +2,7 @@ package security
 
 import "testing"
 
-// The words in logs are Kafka's.
+// String forms match Kafka's names.
 func TestNamesAreKafkas(t *testing.T) {
 	t.Parallel()
 	for got, want := range map[string]string{

@@ -31,8 +31,7 @@ func get(t *testing.T, url string) (int, string) {
 	return resp.StatusCode, string(body)
 }
 
-// /readyz is 503 with a line for each condition that does not hold, 200 when all do, and 503 again when one
-// is lost; /livez and /metrics answer throughout.
+// /readyz returns 503 with the unmet conditions, and 200 only while all are met. /livez and /metrics always respond.
 func TestEndpoint(t *testing.T) {
 	t.Parallel()
 	ready := NewReadiness("metadata", "listeners")
@@ -74,7 +73,7 @@ func TestEndpoint(t *testing.T) {
 	}
 }
 
-// Samples come out by family and in order, with labels that hold any bytes.
+// Samples are grouped by family and sorted, and label values may contain any bytes.
 func TestMetricsText(t *testing.T) {
 	t.Parallel()
 	r := NewRegistry()
@@ -112,7 +111,7 @@ func TestMetricsText(t *testing.T) {
 	}
 }
 
-// Formats and levels are what the settings say; anything else is refused by name.
+// NewLogger applies the format and level, and names an invalid value in its error.
 func TestNewLogger(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer

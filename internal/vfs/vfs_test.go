@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// each runs a test on every file system that ought to behave alike.
+// each runs f on every FS implementation.
 func each(t *testing.T, f func(t *testing.T, fsys FS, dir string)) {
 	for name, open := range map[string]func(t *testing.T) (FS, string){
 		"os":    func(t *testing.T) (FS, string) { return OS(), t.TempDir() },
@@ -50,7 +50,7 @@ func read(t *testing.T, fsys FS, name string) string {
 	return string(data)
 }
 
-// The file systems agree on what files, directories and errors do.
+// All implementations agree on file, directory and error semantics.
 func TestFileSystemsAgree(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, fsys FS, dir string) {
@@ -141,7 +141,7 @@ func TestFileSystemsAgree(t *testing.T) {
 	})
 }
 
-// A crash spares synced bytes and synced names, and nothing else is sure.
+// Only synced data and synced directory entries are guaranteed to survive a crash.
 func TestMemCrash(t *testing.T) {
 	t.Parallel()
 	m := NewMem()
@@ -224,7 +224,7 @@ func TestMemCrashProperty(t *testing.T) {
 	})
 }
 
-// Rules hit the operations they name, as often as they say, with their error and no other operation.
+// A rule fails only matching operations, the specified number of times, with its error.
 func TestFaultRules(t *testing.T) {
 	t.Parallel()
 	m := NewMem()
@@ -263,7 +263,7 @@ func TestFaultRules(t *testing.T) {
 	_ = file.Truncate(0)
 }
 
-// A loss of power spares the first so many changes of a directory, or, on a file system that keeps them in no order, any of them.
+// LoseSome keeps a prefix of a directory's changes, and LoseAny any subset.
 func TestMemCrashKeepsOrderOrNot(t *testing.T) {
 	t.Parallel()
 	m := NewMem()

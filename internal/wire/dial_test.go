@@ -17,8 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// peer is a scripted other end: answer is called for each request in order and returns the bytes to
-// send, or nil to send nothing.
+// peer returns a dialer for a scripted server. handle is called for each request and returns the bytes to send, or nil
+// for none.
 func peer(t *testing.T, answer func(h RequestHeader, body []byte) []byte) DialFunc {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -60,7 +60,7 @@ func apiVersions(version int16, code int16, keys ...kmsg.ApiVersionsResponseApiK
 	return resp
 }
 
-// The dialling end takes the highest common version, and falls back when ApiVersions itself is too new.
+// Dial picks the highest common version, and falls back if its ApiVersions version is unsupported.
 func TestDialNegotiates(t *testing.T) {
 	t.Parallel()
 	var asked []int16
@@ -103,7 +103,7 @@ func TestDialNegotiates(t *testing.T) {
 	}
 }
 
-// withVersions answers ApiVersions with Metadata only and leaves the rest to next.
+// withVersions advertises only Metadata in ApiVersions and passes other requests to next.
 func withVersions(next func(h RequestHeader, body []byte) []byte) func(RequestHeader, []byte) []byte {
 	return func(h RequestHeader, body []byte) []byte {
 		if h.Key == KeyApiVersions {
@@ -113,7 +113,7 @@ func withVersions(next func(h RequestHeader, body []byte) []byte) func(RequestHe
 	}
 }
 
-// Concurrent requests each get their own answer.
+// Concurrent requests each get their own response.
 func TestConnPipelines(t *testing.T) {
 	t.Parallel()
 	dial := peer(t, withVersions(func(h RequestHeader, body []byte) []byte {
@@ -147,7 +147,7 @@ func TestConnPipelines(t *testing.T) {
 	wg.Wait()
 }
 
-// A request whose context ends gives up alone; its late answer is dropped and the next one is right.
+// A canceled request does not affect the connection. Its late response is discarded.
 func TestConnOutlivesALateAnswer(t *testing.T) {
 	t.Parallel()
 	held := make(chan struct{})
@@ -178,7 +178,7 @@ func TestConnOutlivesALateAnswer(t *testing.T) {
 	}
 }
 
-// Whatever nonsense the other end sends, waiting requests get an error and the connection ends.
+// A malformed response fails pending requests and closes the connection.
 func TestConnEndsOnNonsense(t *testing.T) {
 	t.Parallel()
 	for name, answer := range map[string]func(h RequestHeader) []byte{
@@ -213,7 +213,7 @@ func TestConnEndsOnNonsense(t *testing.T) {
 	}
 }
 
-// Close ends waiting requests with ErrConnClosed and leaves no goroutine.
+// Close fails pending requests with ErrConnClosed and leaks no goroutine.
 func TestConnClose(t *testing.T) {
 	t.Parallel()
 	arrived := make(chan struct{})
@@ -231,8 +231,7 @@ func TestConnClose(t *testing.T) {
 	}
 }
 
-// A peer that takes no more bytes holds a request no longer than its context, and the connection, on which a
-// request was cut short, has ended.
+// If the peer stops reading, a request fails at its deadline and the partial write closes the connection.
 func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
@@ -242,7 +241,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 		if h.Key == KeyApiVersions {
 			return respond(h, apiVersions(h.Version, 0, heartbeat))
 		}
-		<-gate // while it reads nothing, a pipe takes nothing
+		<-gate // writes to the pipe block while the peer is not reading
 		return nil
 	})
 	c, err := Dial(t.Context(), dial, "peer:1", DialOptions{})
@@ -253,7 +252,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 	defer close(gate)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	for tries := 0; ; tries++ { // the first is read, and has its peer stop reading; one that comes too late is not sent
+	for tries := 0; ; tries++ { // the first request stalls the peer; an expired one is not sent
 		failed := make(chan error, 1)
 		go func() {
 			_, err := c.Request(ctx, kmsg.NewPtrHeartbeatRequest())
@@ -280,7 +279,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 	}
 }
 
-// Answers are read into the caller's room, which grows when it must; the answer to another request leaves it alone.
+// RequestInto reuses and grows the caller's buffer. Other requests do not touch it.
 func TestRequestIntoReusesRoom(t *testing.T) {
 	t.Parallel()
 	ids := make(chan string, 1)

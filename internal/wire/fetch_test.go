@@ -102,8 +102,8 @@ func clearFetchTags(req *kmsg.FetchRequest) {
 	}
 }
 
-// Our Fetch decoder reads what kmsg writes, at every version, also into a request that held another
-// one before; a request that ends early is malformed, and what comes after it does not matter.
+// DecodeFetch matches kmsg at every version, also with a reused request. It rejects truncated input and ignores
+// trailing bytes.
 func TestDecodeFetchAgreesWithKmsg(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -134,10 +134,9 @@ func TestDecodeFetchAgreesWithKmsg(t *testing.T) {
 	})
 }
 
-// A count that the bytes cannot hold makes no array: what is set aside stays within the cost that a request is
-// let in with.
+// An array count larger than the input is not allocated, so decoding stays within the request's memory budget.
 func TestDecodeFetchMakesNoMoreThanItsBytesHold(t *testing.T) {
-	head := append(make([]byte, 25), 0, 0, 0x80, 0) // version 7, then the claim of 32768 topics
+	head := append(make([]byte, 25), 0, 0, 0x80, 0) // v7 fields, then a topic count of 32768
 	body := append(head, make([]byte, 40000)...)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -149,7 +148,7 @@ func TestDecodeFetchMakesNoMoreThanItsBytesHold(t *testing.T) {
 	}
 }
 
-// Properties: no bytes make the decoder panic; what it accepts, kmsg accepts with the same meaning.
+// The decoder never panics, and agrees with kmsg on any input that it accepts.
 func FuzzDecodeFetch(f *testing.F) {
 	for v := int16(4); v <= 18; v++ {
 		req := kmsg.NewPtrFetchRequest()
@@ -182,7 +181,7 @@ func FuzzDecodeFetch(f *testing.F) {
 	})
 }
 
-// memFile is a file that is not one of the operating system's.
+// memFile is an in-memory File.
 type memFile []byte
 
 func (m memFile) ReadAt(p []byte, at int64) (int, error) {
@@ -198,7 +197,7 @@ func (m memFile) ReadAt(p []byte, at int64) (int, error) {
 
 func (memFile) OSFile() (*os.File, bool) { return nil, false }
 
-// flatten puts the parts of a frame together as the receiver sees them.
+// flatten concatenates a frame's segments.
 func flatten(t testing.TB, s Segments) []byte {
 	t.Helper()
 	var b []byte
@@ -219,8 +218,8 @@ func flatten(t testing.TB, s Segments) []byte {
 	return b
 }
 
-// B-009: every Fetch version decodes exactly. Our answer is byte for byte what kmsg writes for the
-// same content, wherever the records come from: given, read from a file, or left in it.
+// B-009: a Fetch response matches kmsg's encoding at every version, with records in memory, copied from a file or sent
+// from it.
 func TestB009_fetch_response_equals_kmsg_at_every_version(t *testing.T) {
 	t.Parallel()
 	file := make(memFile, 1<<20)
@@ -319,7 +318,7 @@ func drawFetchedPartition(t *rapid.T, version int16) kmsg.FetchResponseTopicPart
 	return p
 }
 
-// A file that ends before the range is an error with its place, not an answer with other bytes in it.
+// A file shorter than its range returns an error with the position, and no response.
 func TestFetchResponseShortFile(t *testing.T) {
 	t.Parallel()
 	p := FetchResponsePartition{Range: FileRange{File: memFile("short"), Position: 2, Length: 10}}
@@ -331,7 +330,7 @@ func TestFetchResponseShortFile(t *testing.T) {
 	}
 }
 
-// Many small ranges do not add up to an answer that is all in memory.
+// The bytes copied for many small ranges are bounded.
 func TestFetchResponseCopiesLittle(t *testing.T) {
 	t.Parallel()
 	file := make(memFile, SendfileThreshold-1)

@@ -13,8 +13,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A header that claims 2 GiB, a negative size, or less than a request header is refused by its four
-// bytes alone; the limit itself passes.
+// A frame size of 2 GiB, a negative size or one below a request header is rejected from the prefix alone. The limit
+// itself is accepted.
 func TestFrameSizeIsRefusedBeforeAnythingIsMade(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -30,7 +30,7 @@ func TestFrameSizeIsRefusedBeforeAnythingIsMade(t *testing.T) {
 	}
 }
 
-// A frame that claims 100 MB and then ends costs what came, not what it claims.
+// A truncated frame that declares 100 MB allocates only in proportion to the bytes received.
 func TestReadBodyGrowsWithWhatArrives(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -44,7 +44,7 @@ func TestReadBodyGrowsWithWhatArrives(t *testing.T) {
 	}
 }
 
-// A body of any length comes back whole however it is cut up on the way.
+// ReadBody reassembles a body of any length from arbitrary fragments.
 func TestReadBodyWhole(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{8, 1 << 10, firstRead - 1, firstRead, firstRead + 1, 3 << 20} {
@@ -62,7 +62,7 @@ func TestReadBodyWhole(t *testing.T) {
 	}
 }
 
-// Every request header that kmsg writes comes back; flexible ones with tagged fields too.
+// Every request header written by kmsg decodes correctly, including tagged fields.
 func TestRequestHeaderComesBack(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -93,8 +93,7 @@ func TestRequestHeaderComesBack(t *testing.T) {
 	})
 }
 
-// Properties: no bytes make the header decoder panic; the rest is a suffix of the frame; the client
-// id is never longer than the frame.
+// The header decoder never panics, returns a suffix of the frame, and never returns a client ID longer than the frame.
 func FuzzDecodeRequestHeader(f *testing.F) {
 	f.Add(AppendRequestHeader(nil, 18, 3, 1, kmsg.StringPtr("client"), true))
 	f.Add([]byte{0, 18, 0, 99, 0, 0, 0, 1, 0xff, 0xff, 1, 1, 0x7f})
@@ -106,7 +105,7 @@ func FuzzDecodeRequestHeader(f *testing.F) {
 	})
 }
 
-// Names stay few however many a peer sends, and are right after the memory is started over.
+// The intern table stays bounded and is correct after it is cleared.
 func TestNamesAreBounded(t *testing.T) {
 	t.Parallel()
 	var n Names
@@ -121,8 +120,7 @@ func TestNamesAreBounded(t *testing.T) {
 	}
 }
 
-// A buffer that grew by append to a size of its own does not come back as one of the next larger class, which
-// would lack the room that was asked for.
+// A buffer grown by append is not pooled in a size class larger than its capacity.
 func TestPoolTakesOnlyItsOwnSizes(t *testing.T) {
 	t.Parallel()
 	for range 100 {

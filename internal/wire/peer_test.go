@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A request and its answer come back as they were sent, and no cut or stretched form of them is taken for one.
+// Requests and responses round-trip, and truncated or padded encodings are rejected.
 func TestQuorumPeerMessages(t *testing.T) {
 	t.Parallel()
 	text := "why"
@@ -38,8 +38,7 @@ func TestQuorumPeerMessages(t *testing.T) {
 	}
 }
 
-// A frame full of messages of no bytes is refused before there is a slice for each of them: anybody who reaches the listener
-// may send one.
+// A frame of many empty messages is rejected before allocation, since any client of the listener could send one.
 func TestQuorumPeerBoundsItsMessages(t *testing.T) {
 	t.Parallel()
 	for n, ok := range map[int]bool{MaxQuorumPeerMessages: true, MaxQuorumPeerMessages + 1: false} {
@@ -50,7 +49,7 @@ func TestQuorumPeerBoundsItsMessages(t *testing.T) {
 	}
 }
 
-// FuzzQuorumPeer: no bytes make the reader panic, and what it takes it writes the same again.
+// FuzzQuorumPeer checks that the decoder never panics and that accepted input round-trips.
 func FuzzQuorumPeer(f *testing.F) {
 	f.Add((&QuorumPeerRequest{ClusterID: "c", Messages: [][]byte{{1}}}).AppendTo(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -48,7 +48,7 @@ func drawTags(t *rapid.T, tags *kmsg.Tags, flexible bool) {
 	}
 }
 
-// clearProduceTags takes away what our decoder does not keep.
+// clearProduceTags removes the unknown tags that DecodeProduce skips.
 func clearProduceTags(req *kmsg.ProduceRequest) {
 	req.UnknownTags = kmsg.Tags{}
 	for i := range req.Topics {
@@ -59,8 +59,7 @@ func clearProduceTags(req *kmsg.ProduceRequest) {
 	}
 }
 
-// Our Produce decoder reads what kmsg writes, at every version, also into a request that held
-// another one before, and leaves the record bytes where they are in the frame.
+// DecodeProduce matches kmsg at every version, also with a reused request, and does not copy records.
 func TestDecodeProduceAgreesWithKmsg(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -97,7 +96,7 @@ func within(part, whole []byte) bool {
 	return false
 }
 
-// A request that ends anywhere before its end is malformed; what comes after it does not matter.
+// A request truncated at any point is malformed. Trailing bytes are ignored.
 func TestDecodeProduceCutAnywhere(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -115,8 +114,7 @@ func TestDecodeProduceCutAnywhere(t *testing.T) {
 	})
 }
 
-// Properties: no bytes make the decoder panic; what it accepts, kmsg accepts with the same
-// meaning, and its own encoding comes back equal.
+// The decoder never panics. Accepted input decodes as in kmsg and round-trips.
 func FuzzDecodeProduce(f *testing.F) {
 	for v := int16(3); v <= 13; v++ {
 		req := kmsg.NewPtrProduceRequest()
@@ -148,7 +146,7 @@ func FuzzDecodeProduce(f *testing.F) {
 	})
 }
 
-// An array of partitions or topics too many to have records is refused before memory is made for it.
+// A request with more topics or partitions than it could hold batches for is rejected before allocation.
 func TestDecodeProduceRefusesEmptyFloods(t *testing.T) {
 	t.Parallel()
 	many := kmsg.ProduceRequestTopic{Topic: "t", Partitions: make([]kmsg.ProduceRequestTopicPartition, 50_000)}

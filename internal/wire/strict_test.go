@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Null and negative lengths of collections that may be neither are found; null where it is allowed, empty ones, bytes
-// behind the request and unknown tagged fields are not.
+// CheckCounts rejects invalid null and negative lengths. It accepts valid nulls, empty collections, trailing bytes and
+// unknown tags.
 func TestCheckCounts(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {

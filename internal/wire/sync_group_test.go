@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A SyncGroup request without tagged fields passes as it is; of one with some, in assignments or at its end, all but
-// those is left; one that is cut short is malformed.
+// Tagged fields are stripped from a SyncGroup request and its assignments, and all else is preserved. A truncated
+// request is malformed.
 func TestSyncGroupTagsAreStripped(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {

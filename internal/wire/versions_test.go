@@ -38,7 +38,7 @@ func TestTableAgreesWithKmsg(t *testing.T) {
 	}
 }
 
-// Produce is advertised from 0 and refused below 3 when used.
+// Produce is advertised from v0 but rejected below v3.
 func TestProduceBelowThreeIsRefused(t *testing.T) {
 	t.Parallel()
 	a, _ := Lookup(KeyProduce)
@@ -47,8 +47,7 @@ func TestProduceBelowThreeIsRefused(t *testing.T) {
 	}
 }
 
-// What Apache Kafka 4.4.0 answers to ApiVersions, on either listener, is exactly what the table
-// says: keys, ranges and scopes.
+// The table's keys, ranges and scopes match Kafka 4.4.0's ApiVersions responses on both listeners.
 func TestTableIsKafkas(t *testing.T) {
 	t.Parallel()
 	for listener, scope := range map[string]Scope{"broker": ScopeBroker, "controller": ScopeController} {

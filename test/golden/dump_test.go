@@ -13,9 +13,8 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// What `stele log dump` shows of every file in a directory that Apache Kafka wrote is what Kafka's own tool was
-// recorded to show of it: batches, index entries, aborted transactions, producers, and the records of the metadata
-// log and its snapshots, of groups of both kinds and of transactions, field by field.
+// `stele log dump` matches the recorded output of Kafka's DumpLogSegments, field by field, for every file of a Kafka
+// data directory. This covers batches, indexes, producer snapshots, and metadata, group and transaction records.
 func TestDumpIsKafkas(t *testing.T) {
 	t.Parallel()
 	const recorded = "../reference/testdata/kafka-4.4.0"

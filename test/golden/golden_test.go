@@ -20,7 +20,7 @@ import (
 
 var update = flag.String("update", "", "write the directory of this version, such as v0.2")
 
-// rec is one record as it must come back.
+// rec is an expected record.
 type rec struct {
 	Offset    int64
 	Epoch     int32
@@ -44,7 +44,7 @@ type commit struct {
 	Metadata string
 }
 
-// state is all that a version's directory must give back.
+// state is the expected content of a golden directory.
 type state struct {
 	ClusterID string
 	Topics    map[string]topicState
@@ -142,9 +142,8 @@ func encode(t *testing.T, s state) string {
 	return string(b) + "\n"
 }
 
-// The data directory of every version so far is opened by this one: each record comes
-// back with its offset, leader epoch, timestamp, key, value and headers, each commit with
-// its epoch, and appends go on behind the end; verify finds nothing wrong, before and after.
+// Every earlier version's data directory opens with all records, leader epochs and committed offsets intact. Appends
+// continue at the log end, and verification passes before and after.
 func TestEveryVersionOpens(t *testing.T) {
 	t.Parallel()
 	versions, err := filepath.Glob("testdata/v*")
@@ -196,9 +195,8 @@ func verify(t *testing.T, dir string) {
 	}
 }
 
-// TestWrite writes the directory of a version, when told which: all codecs, idempotent
-// producers over a restart (so several leader epochs), a group with commits, rolled
-// segments, deleted records, and a snapshot of the metadata log.
+// TestWrite records the golden directory named by -update. It covers all codecs, idempotent producers, several leader
+// epochs, committed offsets, rolled segments, deleted records and a metadata snapshot.
 func TestWrite(t *testing.T) {
 	if *update == "" {
 		t.Skip("-update=VERSION writes a version's directory")

@@ -10,10 +10,10 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// patience is how long a node may take for anything.
+// timeout bounds every operation on a node.
 const patience = 30 * time.Second
 
-// node is a running stele.
+// node is a running Stele node.
 type node struct {
 	harness.Node
 	addr string
@@ -37,7 +37,7 @@ func start(t *testing.T, dir string, set ...string) *node {
 	return n
 }
 
-// stop ends the node as an operator would.
+// stop shuts the node down cleanly.
 func (n *node) stop(t *testing.T) {
 	t.Helper()
 	if err := n.Stop(patience); err != nil {

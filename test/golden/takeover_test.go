@@ -26,7 +26,7 @@ import (
 
 const kafkaGolden = "testdata/kafka-4.4.0"
 
-// kafkaDir is a copy of the data directory that Apache Kafka left, and what is known of it.
+// kafkaDir returns a copy of the Kafka data directory and its expected state.
 func kafkaDir(t *testing.T) (dir string, known kafka.Golden) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "data")
@@ -43,11 +43,10 @@ func kafkaDir(t *testing.T) (dir string, known kafka.Golden) {
 	return dir, known
 }
 
-// TestS030_takes_over_a_kafka_directory: a node started on the data directory of a cleanly stopped Apache Kafka 4.4
-// gives back its topics with every record, offset, epoch and setting, its groups with their generations' members and
-// every commit, and goes on with its idempotent producer: the retry is a duplicate, the next batch is appended, a gap
-// is refused. So it does after every restart, and nothing that it does not serve is lost from the metadata or from the
-// internal topics.
+// TestS030_takes_over_a_kafka_directory: a node started on a cleanly stopped Kafka 4.4 directory serves all its
+// records, configs, groups and committed offsets. The idempotent producer continues: a retry is a duplicate, the next
+// batch is appended and a gap is rejected. This holds across restarts, and records of unsupported features are
+// preserved.
 func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 	t.Parallel()
 	dir, known := kafkaDir(t)
@@ -84,7 +83,7 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 			t.Errorf("the next batch came to offset %d instead of %d: %v", base, p.LastOffset+2, err)
 		}
 		known.Producer.LastBase, known.Producer.LastOffset, known.Producer.Next = p.Next, base, p.Next+2
-		// From now on all but that topic is as it was.
+		// Only that topic has changed.
 		delete(want.Topics, "idempotent")
 		delete(want.LogDirs, "idempotent-0")
 		n.stop(t)
@@ -114,8 +113,8 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 	verify(t, dir)
 }
 
-// A Kafka that was killed is taken over too: torn ends of a partition's log and of the metadata log are cut, the
-// rest is recovered, and all that was whole is there.
+// Takeover after Kafka was killed truncates the torn tails of a partition and the metadata log, and keeps all complete
+// batches.
 func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 	t.Parallel()
 	dir, known := kafkaDir(t)
@@ -158,7 +157,7 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 	verify(t, dir)
 }
 
-// same compares part by part, so that a difference is readable.
+// same compares field by field, for readable failures.
 func same(t *testing.T, want, got kafka.State) {
 	t.Helper()
 	maps.DeleteFunc(got.Topics, func(name string, _ kafka.Topic) bool { _, known := want.Topics[name]; return !known })
@@ -191,13 +190,13 @@ func pretty(v any) string {
 	return string(text)
 }
 
-// refused says that a start on a directory ends with one line that holds all these words, and nothing changed.
+// rejected checks that startup fails with one line containing all the words, and leaves dir unchanged.
 func refused(t *testing.T, dir string, words ...string) {
 	t.Helper()
 	refusedAs(t, "broker,controller", dir, words...)
 }
 
-// refusedAs is refused for a node with these process.roles.
+// rejectedAs is like rejected, with the given process.roles.
 func refusedAs(t *testing.T, roles, dir string, words ...string) {
 	t.Helper()
 	before := listing(t, dir)
@@ -219,8 +218,7 @@ func refusedAs(t *testing.T, roles, dir string, words ...string) {
 	}
 }
 
-// A directory of Kafka's with an open transaction is taken over: its coordinator finds it out of time and aborts it, and
-// readers of committed records go on.
+// After takeover, the coordinator aborts Kafka's timed-out open transaction and read_committed consumers proceed.
 func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
@@ -248,8 +246,8 @@ func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 	n.stop(t)
 }
 
-// Members of groups of other protocols and a partition whose directory is gone after a clean stop are all named
-// together; so is a metadata log that was lost.
+// Takeover reports all blockers together: members of unsupported group types and missing partition directories. It also
+// rejects a missing metadata log.
 func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	t.Parallel()
 	dir, _ := kafkaDir(t)
@@ -287,7 +285,7 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
 		t.Errorf("a member that left is in the way:\n%s", out)
 	}
-	// Without a metadata log there is nothing to say whose partitions these are.
+	// Without a metadata log the partitions cannot be identified.
 	for _, name := range []string{"00000000000000000000.log", "quorum-state", "leader-epoch-checkpoint"} {
 		if err := os.Remove(filepath.Join(dir, "__cluster_metadata-0", name)); err != nil {
 			t.Fatal(err)
@@ -296,7 +294,7 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	refused(t, dir, "the metadata log is empty, but there are partitions")
 }
 
-// listing is every file with its content.
+// listing returns the content of every file, by path.
 func listing(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -315,8 +313,8 @@ func listing(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// The cleaner leaves the newest record of each key in an internal topic, also of the kinds that this version does not
-// know: groups of other protocols and transactional ids come through compaction as they are.
+// Compaction of internal topics keeps the latest record of each key, including record types that this version does not
+// interpret.
 func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 	t.Parallel()
 	dir, _ := kafkaDir(t)
@@ -372,7 +370,7 @@ func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 		}
 		text, err := os.ReadFile(filepath.Join(dir, "cleaner-offset-checkpoint"))
 		if m := cleaned.FindSubmatch(text); err == nil && m != nil {
-			if to, err := strconv.Atoi(string(m[1])); err == nil && to > 20 { // past all that Kafka wrote
+			if to, err := strconv.Atoi(string(m[1])); err == nil && to > 20 { // beyond the records written by Kafka
 				break
 			}
 		}
@@ -387,7 +385,7 @@ func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 		after := newest(topic + "-0")
 		for key, value := range before[topic] {
 			if got, ok := after[key]; value == "null" && !ok {
-				continue // a tombstone may go
+				continue // tombstones may be removed
 			} else if got != value {
 				t.Errorf("%s: %s is %q now, it was %q", topic, key, got, value)
 			}

@@ -12,6 +12,7 @@ import (
 const BallastName = ".stele-reserve"
 
 const (
+	// MaxBallast is the maximum size of the reserve file in bytes.
 	MostBallast = 1 << 20
 	// BallastSlice is the number of bytes released at a time.
 	BallastSlice = 128 << 10

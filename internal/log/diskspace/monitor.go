@@ -36,6 +36,7 @@ type Monitor struct {
 	ballast bool  // the reserve file has been written
 }
 
+// NewMonitor returns a monitor for the volume that contains path.
 func NewMonitor(fsys vfs.FS, path string, limits Limits) *Monitor {
 	r := &Monitor{fs: fsys, path: path, limits: limits}
 	if limits == (Limits{}) {
@@ -129,6 +130,7 @@ type Status struct {
 	Throttled time.Duration
 }
 
+// Describe returns the current status without I/O. It returns false if free space is unknown.
 func (r *Monitor) Describe() (Status, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -8,8 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The limits that fit a volume: small ones keep a hundredth and a twentieth, large ones no more than is of use, and what
-// was given is taken.
+// Default limits are 1% and 5% of the volume, capped on large volumes. Explicit limits are used as given.
 func TestRoomLimitsFitTheVolume(t *testing.T) {
 	t.Parallel()
 	const mib, tib = 1 << 20, 1 << 40
@@ -32,12 +31,12 @@ func TestRoomLimitsFitTheVolume(t *testing.T) {
 	}
 }
 
-// TestE072_levels_of_the_ladder: samples in, level and forecast out: the warning comes before the soft limit, that before
-// the reserve, each is left a little above where it was entered, and freed space leads back by itself.
+// TestE072_disk_space_levels: a filling volume passes through the warning, soft limit and reserve levels with the
+// expected forecast, and leaves each with hysteresis when space is freed.
 func TestE072_levels_of_the_ladder(t *testing.T) {
 	t.Parallel()
 	type step struct {
-		seconds int // since the step before
+		seconds int // time since the previous step
 		free    int64
 		level   Level
 		left    time.Duration // -1: not known
@@ -47,7 +46,7 @@ func TestE072_levels_of_the_ladder(t *testing.T) {
 	for name, steps := range map[string][]step{
 		"constant": {{0, 5000, Plenty, unknown}, {60, 5000, Plenty, unknown}, {600, 5000, Plenty, unknown}},
 		"a burst is not believed before it has lasted": {{0, 1e6, Plenty, unknown}, {5, 1e6 - 500, Plenty, unknown},
-			{5, 1e6 - 1000, Plenty, unknown}}, // full in 9986 s, of which 10 s tell an hour
+			{5, 1e6 - 1000, Plenty, unknown}}, // full in 9986 s, beyond the reach of a 10 s window
 		"filling": {{0, 9000, Plenty, unknown}, {10, 8990, Plenty, unknown}, {10, 8400, Filling, 266666666666},
 			{10, 8400, Filling, 400 * time.Second}},
 		"slowly": {{0, 1e6, Plenty, unknown}, {600, 1e6 - 600, Plenty, unknown}}, // 11 days
@@ -77,7 +76,7 @@ func TestE072_levels_of_the_ladder(t *testing.T) {
 	}
 }
 
-// Without limits there is neither level nor slack to look for; a volume that is looked back on forgets what is old.
+// Zero limits never raise the level, and old samples leave the forecast window.
 func TestLadderForgets(t *testing.T) {
 	t.Parallel()
 	var l policy
@@ -100,8 +99,8 @@ func TestLadderForgets(t *testing.T) {
 	}
 }
 
-// Producers that are slowed down come ever closer to the reserve and ever slower; however they come, a wait is never
-// longer than longestThrottle, and together they write no faster than the rate while none of their waits is cut.
+// The throttled rate decays near the reserve. No delay exceeds maxThrottle, and writers stay within the rate unless a
+// delay is capped.
 func TestPacerHoldsTheRate(t *testing.T) {
 	t.Parallel()
 	l := policy{limits: Limits{Soft: 1 << 30, Reserve: 1 << 28}, level: SoftLimit}

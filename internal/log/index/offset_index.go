@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
+// OffsetEntrySize is the encoded size of an OffsetEntry in bytes.
 const OffsetEntrySize = 8
 
 // OffsetEntry maps a batch's last offset, relative to the segment base, to the batch's byte position.
@@ -23,6 +24,7 @@ type Offsets struct {
 	Count   int      // number of entries in File
 }
 
+// Len returns the number of entries.
 func (x *Offsets) Len() int {
 	if x.File != nil {
 		return x.Count
@@ -30,6 +32,7 @@ func (x *Offsets) Len() int {
 	return len(x.Entries)
 }
 
+// At returns entry i, for 0 <= i < Len. It fails only if File cannot be read.
 func (x *Offsets) At(i int) (OffsetEntry, error) {
 	if x.File == nil {
 		return x.Entries[i], nil
@@ -79,6 +82,7 @@ func parseOffsetEntry(b []byte) OffsetEntry {
 	return OffsetEntry{int32(binary.BigEndian.Uint32(b)), int32(binary.BigEndian.Uint32(b[4:]))}
 }
 
+// FormatOffsetEntries encodes entries in the .index format.
 func FormatOffsetEntries(entries []OffsetEntry) []byte {
 	b := make([]byte, 0, len(entries)*OffsetEntrySize)
 	for _, e := range entries {

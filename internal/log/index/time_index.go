@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
+// TimeEntrySize is the encoded size of a TimeEntry in bytes.
 const TimeEntrySize = 12
 
 // TimeEntry holds the max timestamp (Unix ms) of the segment's records up to and including RelativeOffset.
@@ -24,6 +25,7 @@ type Times struct {
 	Count   int
 }
 
+// Len returns the number of entries.
 func (x *Times) Len() int {
 	if x.File != nil {
 		return x.Count
@@ -31,6 +33,7 @@ func (x *Times) Len() int {
 	return len(x.Entries)
 }
 
+// At returns entry i, for 0 <= i < Len. It fails only if File cannot be read.
 func (x *Times) At(i int) (TimeEntry, error) {
 	if x.File == nil {
 		return x.Entries[i], nil
@@ -64,6 +67,7 @@ func parseTimeEntry(b []byte) TimeEntry {
 	return TimeEntry{int64(binary.BigEndian.Uint64(b)), int32(binary.BigEndian.Uint32(b[8:]))}
 }
 
+// FormatTimeEntries encodes entries in the .timeindex format.
 func FormatTimeEntries(entries []TimeEntry) []byte {
 	b := make([]byte, 0, len(entries)*TimeEntrySize)
 	for _, e := range entries {

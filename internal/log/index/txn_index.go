@@ -5,6 +5,7 @@ import (
 	"fmt"
 )
 
+// TxnEntrySize is the encoded size of a TxnEntry in bytes.
 const TxnEntrySize = 34
 
 // TxnEntry is one aborted transaction, in the segment that holds its marker.
@@ -15,6 +16,7 @@ type TxnEntry struct {
 	LastStableOffset int64 // after the marker
 }
 
+// FormatTxnEntries encodes entries in the .txnindex format.
 func FormatTxnEntries(entries []TxnEntry) []byte {
 	b := make([]byte, 0, len(entries)*TxnEntrySize)
 	for _, e := range entries {

@@ -19,6 +19,7 @@ type BatchMetadata struct {
 	Timestamp                   int64 // max timestamp, Unix ms
 }
 
+// BaseOffset returns the batch's first offset.
 func (m BatchMetadata) BaseOffset() int64 { return m.LastOffset - int64(m.OffsetDelta) }
 
 // State is the state of one producer in one partition.
@@ -33,6 +34,7 @@ type State struct {
 	Count            int // entries used in batches, oldest first
 }
 
+// LastBatch returns the producer's latest data batch in its current epoch, if any.
 func (p *State) LastBatch() (BatchMetadata, bool) {
 	if p.Count == 0 {
 		return BatchMetadata{}, false
@@ -40,6 +42,7 @@ func (p *State) LastBatch() (BatchMetadata, bool) {
 	return p.batches[p.Count-1], true
 }
 
+// Remember adds a recent batch, evicting the oldest beyond RememberedBatches.
 func (p *State) Remember(m BatchMetadata) {
 	if p.Count == RememberedBatches {
 		copy(p.batches[:], p.batches[1:])

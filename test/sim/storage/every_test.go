@@ -13,14 +13,14 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// smallConfig makes a segment of a few batches.
+// smallConfig limits segments to a few batches.
 func smallConfig(c log.Config) log.Config {
 	c.SegmentBytes, c.IndexIntervalBytes = 400, 100
 	c.FileDeleteDelayMs, c.MinCleanableRatio, c.DeleteRetentionMs = 1000, 0.01, 1000
 	return c
 }
 
-// smallWorkload is a node's life with all that a log can be asked for.
+// smallWorkload exercises every log operation on one node.
 func smallWorkload(w *world) error {
 	t := w.part("t", smallConfig(log.Config{RetentionMs: 60000}))
 	s := w.part("s", smallConfig(log.Config{FlushMessages: 1, RetentionMs: -1}))
@@ -105,7 +105,7 @@ func smallWorkload(w *world) error {
 			func() error { w.stop(); return nil }))
 }
 
-// failures are the ways in which an operation can go wrong.
+// failures returns the failures that can be injected into o.
 func failures(o vfs.Operation) map[string]*vfs.Failure {
 	eio := &vfs.Failure{Err: syscall.EIO}
 	full := &vfs.Failure{Err: syscall.ENOSPC}
@@ -124,24 +124,23 @@ func failures(o vfs.Operation) map[string]*vfs.Failure {
 	}
 }
 
-// changes says whether an operation changes something: a crash between two others leaves nothing new.
+// changes reports whether an operation is mutating. Only those create new crash states.
 func changes(k vfs.OpKind) bool {
 	return k != vfs.OpRead && k != vfs.OpStat && k != vfs.OpReadDir && k != vfs.OpOpen
 }
 
-// needsRoom says whether a full disk refuses the operation.
+// needsSpace reports whether the operation fails on a full disk.
 func needsRoom(k vfs.OpKind) bool { return k == vfs.OpWrite || k == vfs.OpCreate || k == vfs.OpMkdir }
 
-// At every single file operation of a node's life each failure that it can have is injected once, and a crash: what is
-// open goes on as if the failed call had not been, and what opens afterwards holds all that was acknowledged, each
-// offset once (A10, P1, P2, P6, P7, P8).
+// Every possible failure, and a crash, is injected at each file operation of a workload. Open logs behave as if the
+// failed call never happened, and reopened logs hold all acknowledged records exactly once (A10, P1, P2, P6, P7, P8).
 func TestFaultAtEveryOperation(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	pool := newPool()
 	kinds := newHistogram()
 
-	// One life shows which operations there are; the machine crashes at each.
+	// A first run lists the operations and checks a crash at each.
 	var ops []vfs.Operation
 	w := newWorld(1)
 	w.watchful = true
@@ -201,7 +200,7 @@ func TestFaultAtEveryOperation(t *testing.T) {
 	}
 }
 
-// failAt lives the life of the small workload with one failure at its n-th operation.
+// failAt runs the small workload with one failure at its n-th operation.
 func failAt(n int, o vfs.Operation, name string, failure *vfs.Failure) error {
 	w := newWorld(1)
 	defer func() { w.end() }()

@@ -8,7 +8,7 @@ import (
 	"sync"
 )
 
-// histogram counts things by name. It may be used concurrently.
+// histogram counts events by name. It is safe for concurrent use.
 type histogram struct {
 	mu     sync.Mutex
 	counts map[string]int

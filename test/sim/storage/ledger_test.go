@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// part is one partition, and what is owed to those who wrote it.
+// part is the model of one partition: its batches and their durability guarantees.
 type part struct {
 	tp  kafka.TopicPartition
 	id  [16]byte
@@ -19,17 +19,17 @@ type part struct {
 
 	creating, created, deleting, deleted bool
 
-	entries []entry // in the order of offsets, all that the log may hold
-	// ghosts are batches that a killed node had cut off, or never acknowledged: until something is appended in their place
-	// a loss of power may bring them back.
+	entries []entry // all batches that the log may contain, by offset
+	// ghosts are batches that a killed node had truncated or never acknowledged. Power loss may restore them until
+	// their offsets are reused.
 	ghosts []entry
 	end    int64 // the end offset
-	// unsure says that a crash has taken an unknown part of what was not synced, and the log was not opened since.
+	// unsure is set between a crash and the next Open, while the surviving unsynced data is unknown.
 	unsure   bool
-	logStart int64 // readers were promised that nothing below comes back
-	mayStart int64 // nothing above was deleted
+	logStart int64 // records below must never reappear
+	mayStart int64 // upper bound on the log start offset
 	synced   int64 // everything below survives a loss of power
-	cleaned  int64 // records below may be gone for the sake of others below: nothing there is cut off
+	cleaned  int64 // records below may be compacted; never truncate there
 	epoch    int32
 	nextSeq  map[int64]int32
 }
@@ -39,7 +39,7 @@ type entry struct {
 	base, last int64
 	epoch      int32
 	crc        uint32
-	// acked batches were acknowledged, or seen in the log by a later life of it; others may be there or not.
+	// acked is set if the batch was acknowledged or seen after a restart. Other batches may be missing.
 	acked   bool
 	records []owedRecord
 
@@ -50,7 +50,7 @@ type entry struct {
 	commit bool
 }
 
-// owedRecord is a record: token tells it from all others ever written.
+// modelRecord is an expected record, identified by a unique token.
 type owedRecord struct {
 	offset int64
 	token  string
@@ -68,7 +68,7 @@ func (p *part) clone() *part {
 	return &c
 }
 
-// doubt says that the entries from offset x on may be gone.
+// doubt marks the entries at or above x as possibly lost.
 func (p *part) doubt(x int64) {
 	for i := range p.entries {
 		if p.entries[i].last >= x {
@@ -78,7 +78,7 @@ func (p *part) doubt(x int64) {
 	p.synced = min(p.synced, x)
 }
 
-// drop forgets the entries from offset x on: they must never be seen again.
+// drop removes the entries at or above x. They must never reappear.
 func (p *part) drop(x int64) {
 	n := len(p.entries)
 	for n > 0 && p.entries[n-1].last >= x {
@@ -87,7 +87,7 @@ func (p *part) drop(x int64) {
 	p.entries = p.entries[:n:n]
 }
 
-// need is the least end offset that the log may have after a loss.
+// need returns the minimum log end offset after the given loss.
 func (p *part) need(loss vfs.Loss) int64 {
 	if loss != vfs.LoseNothing || p.unsure {
 		return p.synced
@@ -101,15 +101,15 @@ func (p *part) need(loss vfs.Loss) int64 {
 	return end
 }
 
-// found is what a log was found to hold.
+// found is the observed content of a log.
 type found struct {
 	start, end, lso int64
 	batches         []record.Batch
 	present         map[int64]bool // last offsets
-	risen           []entry        // ghosts among them
+	risen           []entry        // ghosts that reappeared
 }
 
-// resolve makes what was found the truth from now on.
+// resolve updates the model to the observed content.
 func (p *part) resolve(f *found) {
 	kept, ghosts := p.entries[:0:0], p.ghosts
 	for _, e := range p.entries {
@@ -129,7 +129,7 @@ func (p *part) resolve(f *found) {
 	p.entries, p.ghosts = kept, ghosts
 	p.end, p.unsure = f.end, false
 	p.synced = min(p.synced, p.end)
-	p.mayStart = max(p.logStart, f.start) // what retention deleted may come back
+	p.mayStart = max(p.logStart, f.start) // a crash may undo retention
 	p.nextSeq = map[int64]int32{}
 	for _, e := range p.entries {
 		if e.pid >= 0 && !e.marker {
@@ -138,7 +138,7 @@ func (p *part) resolve(f *found) {
 	}
 }
 
-// openTxns are the producers with an undecided transaction, and its first offset.
+// openTxns returns the first offset of each producer's ongoing transaction.
 func openTxns(entries []entry) map[int64]int64 {
 	open := map[int64]int64{}
 	for _, e := range entries {
@@ -154,7 +154,7 @@ func openTxns(entries []entry) map[int64]int64 {
 	return open
 }
 
-// check compares a log's view with the ledger: P1, P2, P6, P7, P8. p is not changed.
+// check compares a view with the model (P1, P2, P6, P7, P8). It does not modify p.
 func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	f := &found{start: v.LogStartOffset, end: v.EndOffset, lso: v.LastStableOffset, present: map[int64]bool{}}
 	fail := func(format string, args ...any) (*found, error) {
@@ -205,7 +205,7 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	if e, ok := v.Epochs.Latest(); ok && (e.StartOffset > f.end || e.Epoch > p.epoch) {
 		return fail("epochs %s, the newest leader was %d", v.Epochs, p.epoch)
 	}
-	var there []entry // as far as the log goes
+	var there []entry // entries below the log end offset
 	for _, e := range append(slices.Clip(p.entries), f.risen...) {
 		if e.last >= f.end || len(f.risen) > 0 && e.base >= f.risen[0].base && !slices.ContainsFunc(f.risen, func(r entry) bool { return r.crc == e.crc }) {
 			continue
@@ -220,7 +220,7 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 			there = append(there, e)
 		}
 	}
-	if p.unsure && len(f.risen) == 0 { // what a crash has left must still be a prefix
+	if p.unsure && len(f.risen) == 0 { // the log must still be a prefix after a crash
 		gone := false
 		for _, e := range p.entries {
 			if p.compacts() || e.last < f.start {
@@ -241,7 +241,7 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	return f, nil
 }
 
-// is says whether the batch is the entry's, as far as compaction lets us know.
+// is reports whether b matches e, allowing for compaction.
 func (p *part) is(e *entry, b record.Batch) bool {
 	return e.epoch == b.PartitionLeaderEpoch() && (p.compacts() || e.crc == b.CRC() && e.base == b.BaseOffset())
 }
@@ -262,7 +262,7 @@ func (p *part) checkReaders(v *log.View, f *found, there []entry) error {
 		for _, first := range openTxns(there) {
 			lso = min(lso, max(first, f.start))
 		}
-		// What began below the log start may be forgotten.
+		// Transactions that began below the log start offset may be unknown to the log.
 		i := 0
 		for i < len(there) && there[i].last < f.start {
 			i++
@@ -328,7 +328,7 @@ func (p *part) checkReaders(v *log.View, f *found, there []entry) error {
 	return nil
 }
 
-// committed is what a read_committed consumer is given.
+// committed returns the records visible with read_committed.
 func committed(v *log.View, f *found) (out []owedRecord, err error) {
 	aborted := v.AbortedTxns(f.start, f.lso)
 	slices.SortFunc(aborted, func(a, b log.AbortedTxn) int { return int(a.FirstOffset - b.FirstOffset) })
@@ -370,7 +370,7 @@ func committed(v *log.View, f *found) (out []owedRecord, err error) {
 	return out, nil
 }
 
-// checkTimes compares answers to lookups by time with what the records say.
+// checkTimes compares timestamp lookups with the records.
 func checkTimes(v *log.View, f *found) error {
 	type stamp struct{ ts, offset int64 }
 	var stamps []stamp
@@ -391,7 +391,7 @@ func checkTimes(v *log.View, f *found) error {
 	got, ok, err := v.MaxTimestamp(f.end)
 	for _, b := range f.batches {
 		if err == nil && !ok && b.MaxTimestamp() > largest.ts {
-			return nil // compaction took the latest record, and left its batch
+			return nil // compaction removed the max timestamp record but kept its batch
 		}
 	}
 	if err != nil || ok != (len(stamps) > 0) || ok && (got.Offset != largest.offset || got.Timestamp != largest.ts) {
@@ -415,7 +415,7 @@ func readAll(v *log.View, from, to int64) (out []record.Batch, err error) {
 			return out, fmt.Errorf("read at %d: %w", o, err)
 		}
 		if d.Length == 0 {
-			return out, nil // compaction took the rest
+			return out, nil // the rest was compacted away
 		}
 		data, err := d.ReadAll(nil)
 		if err != nil {

@@ -14,32 +14,32 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// life is a long random life of a node: all of it follows from its seed.
+// simulation is a long randomized run of one node, determined by its seed.
 type life struct {
 	*world
-	flush  int64 // flush.messages of every partition; 0: each has its own
+	flush  int64 // flush.messages of all partitions; 0 varies it
 	counts *histogram
 
 	faults    int
-	countdown int          // until the armed failure strikes, -1: none is armed
-	lasting   *vfs.Failure // what all operations end in that it fits
+	countdown int          // operations until the armed failure, or -1
+	lasting   *vfs.Failure // persistent failure of all applicable operations
 
-	aim    string // where the machine is to die, "" nowhere
-	aimAt  int    // at which operation of that kind
+	aim    string // class of operation to crash at, or ""
+	aimAt  int    // occurrence of that class to crash at
 	loss   vfs.Loss
 	struck *death
 
 	held []heldView
 }
 
-// death is what a crash in the middle of a step has left.
+// crashImage is the state captured by a crash in the middle of a step.
 type death struct {
 	mem   *vfs.Mem
 	parts []*part
 	at    vfs.Operation
 }
 
-// heldView is a reader that takes its time.
+// heldView simulates a slow reader.
 type heldView struct {
 	l    *log.Log
 	v    *log.View
@@ -70,7 +70,7 @@ func (k *life) add(topic string, c log.Config) *part {
 	return p
 }
 
-// classOf says which kind of moment an operation is, for the aim.
+// classOf returns the crash target classes that o belongs to.
 func classOf(o vfs.Operation) (classes []string) {
 	if !changes(o.Kind) {
 		return nil
@@ -100,7 +100,7 @@ func classOf(o vfs.Operation) (classes []string) {
 	return append(classes, "anything")
 }
 
-// see decides what becomes of an operation.
+// intercept decides whether an operation succeeds, fails or triggers a crash.
 func (k *life) see(o vfs.Operation) *vfs.Failure {
 	if k.aim != "" && k.struck == nil && slices.Contains(classOf(o), k.aim) {
 		if k.aimAt--; k.aimAt < 0 {
@@ -131,10 +131,10 @@ func (k *life) see(o vfs.Operation) *vfs.Failure {
 
 func (k *life) chance(percent int) bool { return k.rng.IntN(100) < percent }
 
-// pick is a partition that the node has.
+// pick returns a random partition.
 func (k *life) pick() *part { return k.parts[k.rng.IntN(len(k.parts))] }
 
-// step does one random thing.
+// step performs one random action.
 func (k *life) step() error {
 	p := k.pick()
 	follower := p.tp.Topic == "e"
@@ -194,7 +194,7 @@ func (k *life) step() error {
 
 func (k *life) flushOne(p *part) error { return k.world.flush(p) }
 
-// renew deletes a partition, and makes another one of that name once it is gone for sure.
+// renew deletes a partition and recreates it once the deletion is durable.
 func (k *life) renew(p *part) error {
 	if !p.deleted {
 		return k.delete(p)
@@ -206,7 +206,7 @@ func (k *life) renew(p *part) error {
 	return k.create(n)
 }
 
-// hold has a reader keep what it sees, and lets the eldest go: its bytes must be what they were.
+// hold takes a view, and releases the oldest one after checking that its bytes are unchanged.
 func (k *life) hold(p *part) error {
 	k.checking = true
 	defer func() { k.checking = false }()
@@ -246,7 +246,7 @@ func (k *life) letGo() error {
 	return nil
 }
 
-// boot starts the node, however often that takes, and checks what is there.
+// boot starts the node, retrying until it succeeds, and verifies the logs.
 func (k *life) boot(loss vfs.Loss, faults bool) error {
 	k.held = nil
 	for try := 0; ; try++ {
@@ -258,7 +258,7 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 		if err != nil {
 			return err
 		}
-		if k.struck != nil { // it died while it started
+		if k.struck != nil { // crashed during startup
 			k.takeOver()
 			loss = k.loss
 			continue
@@ -283,7 +283,7 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 	return k.look()
 }
 
-// allOpen says whether every log that the disk holds is open.
+// allOpen reports whether every log on disk is open.
 func (k *life) allOpen() bool {
 	for _, p := range k.parts {
 		if p.created && !p.deleted && !p.deleting {
@@ -295,7 +295,7 @@ func (k *life) allOpen() bool {
 	return true
 }
 
-// takeOver goes on with what the crash has left.
+// resumeFromCrash switches to the captured crash image.
 func (k *life) takeOver() {
 	d := k.struck
 	k.struck, k.aim, k.held = nil, "", nil
@@ -306,10 +306,10 @@ func (k *life) takeOver() {
 	}
 }
 
-// broken says whether the directory has failed.
+// broken reports whether the node needs a restart.
 func (k *life) broken() bool { return k.dirs == nil || len(k.dirs.Offline()) > 0 || !k.allOpen() }
 
-// reopen ends this life of the node in one way or another, and begins the next.
+// reopen stops or crashes the node and restarts it.
 func (k *life) reopen(faults bool) error {
 	if k.chance(30) {
 		k.counts.add("clean stop")
@@ -326,7 +326,7 @@ func (k *life) reopen(faults bool) error {
 	return k.boot(loss, faults)
 }
 
-// run lives on until it has seen so many failures and steps.
+// run continues until the given numbers of faults and steps are reached.
 func (k *life) run(faults, steps int) error {
 	if err := k.boot(vfs.LoseNothing, false); err != nil {
 		return err
@@ -347,7 +347,7 @@ func (k *life) run(faults, steps int) error {
 		}
 		switch {
 		case k.lasting != nil && k.lasting.Err == syscall.ENOSPC && k.chance(20):
-			k.lasting = nil // somebody made room
+			k.lasting = nil // disk space was freed
 		case k.broken() && k.chance(40), k.chance(2):
 			if err := k.reopen(faults > 0); err != nil {
 				return fmt.Errorf("step %d: %w", n, err)
@@ -364,5 +364,5 @@ func (k *life) run(faults, steps int) error {
 	return examine(k.mem.CrashClone(vfs.LoseSome, k.rng.Uint64()), parts, vfs.LoseSome, k.now)
 }
 
-// lookEvery is after how many steps everything is looked at.
+// checkEvery is the number of steps between full checks.
 var lookEvery = 20

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Thousands of small file systems come and go: the collector need not run for each.
+// The tests discard thousands of small file systems, so collect garbage less often.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400)
 	os.Exit(m.Run())

@@ -2,5 +2,5 @@
 
 package storage
 
-// The race detector makes a goroutine's work several times as long: it sees every n-th point.
+// The race detector is slow, so test only every stride-th injection point.
 const stride = 9

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// number reads a number of the environment.
+// number reads an integer environment variable.
 func number(t *testing.T, name string, def uint64) uint64 {
 	s := os.Getenv(name)
 	if s == "" {
@@ -23,8 +23,8 @@ func number(t *testing.T, name string, def uint64) uint64 {
 	return n
 }
 
-// seeds are the first seed and how many of them: SEED runs one alone, SEEDS says how many for all simulators, of which
-// this one has a third.
+// seeds returns the first seed and the number of runs. SEED selects one run; SEEDS applies to all simulators, and this
+// one runs a third of it.
 func seeds(t *testing.T, def uint64) (first, runs uint64) {
 	if os.Getenv("SEED") != "" {
 		return number(t, "SEED", 1), 1
@@ -35,9 +35,9 @@ func seeds(t *testing.T, def uint64) (first, runs uint64) {
 	return 1, def
 }
 
-// Random lives of a node with six partitions - producers of all kinds, transactions, compaction, retention, truncations,
-// deletions, slow readers - in which at least fifty file operations fail and the node is stopped, killed and cut off from
-// power: after each reopening P1, P2, P6, P7, P8 hold, and what was acknowledged and synced is there.
+// Randomized runs on six partitions mix producers, transactions, compaction, retention, truncation, deletion and slow
+// readers with at least 50 I/O failures, shutdowns, kills and power loss. After each restart P1, P2, P6, P7 and P8
+// hold, and acknowledged, synced data is present.
 func TestStorageSim(t *testing.T) {
 	t.Parallel()
 	first, runs := seeds(t, 12)
@@ -63,12 +63,12 @@ func TestStorageSim(t *testing.T) {
 	t.Logf("%d seeds from %d in %v:\n%s", runs, first, time.Since(began).Round(time.Millisecond), counts)
 }
 
-// aims are the moments at which the machine is to die, most of them such that something is half done.
+// crashTargets are the classes of operation to crash in.
 var aims = []string{"roll", "checkpoint", "cleaner swap", "rename", "epoch checkpoint", "truncation", "append", "flush", "deletion", "anything"}
 
-// The machine loses power in the middle of what it does: with flush.messages=1 no acknowledged record is ever lost,
-// without each log is a prefix of what it was. Every life dies a dozen times, aimed in turns; a quarter of them by kill -9,
-// which loses nothing, a quarter on a file system that keeps no order among names.
+// After power loss, each log is a prefix of its former content, and with flush.messages=1 no acknowledged record is
+// lost. Each run crashes a dozen times at rotating targets; a quarter are process kills and a quarter reorder directory
+// operations.
 func TestPowerLoss(t *testing.T) {
 	t.Parallel()
 	first, lives := seeds(t, 12)
@@ -92,7 +92,7 @@ func TestPowerLoss(t *testing.T) {
 	t.Logf("%d lives, %d deaths in %v:\n%s", lives, counts.total(), time.Since(began).Round(time.Millisecond), counts)
 }
 
-// die lives until the machine has died so many times, each time in the middle of something else.
+// crashRepeatedly runs until the given number of crashes, each at a different target.
 func (k *life) die(times int) error {
 	if err := k.boot(vfs.LoseNothing, false); err != nil {
 		return err
@@ -107,7 +107,7 @@ func (k *life) die(times int) error {
 		k.aim, k.aimAt = aim, k.rng.IntN(4)
 		for tries := 0; k.struck == nil; tries++ {
 			if tries == 300 {
-				k.aim = "anything" // this life does not do that any more
+				k.aim = "anything" // the target operation no longer occurs in this run
 			}
 			if err := k.step(); err != nil {
 				return fmt.Errorf("before death %d: %w", n, err)

@@ -23,25 +23,25 @@ const dataDir = "/data"
 
 var discard = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// world is one node's disk, the logs on it, and the ledger. It belongs to one goroutine.
+// world holds one node's disk, its logs and the model. It is not safe for concurrent use.
 type world struct {
 	rng   *rand.Rand
 	mem   *vfs.Mem
 	dirs  *log.Dirs // nil while the node is down
 	clean *log.Cleaner
-	life  *bool // false once this life of the node is over
+	life  *bool // false once this process has stopped
 	now   time.Time
-	queue []func() // what appends have left behind
+	queue []func() // pending background tasks
 	parts []*part
 	ts    int64
 	token int
-	// watch sees every file operation of the living node, but for those of the checker.
+	// watch is called for each file operation of the running node, except the checker's.
 	watch    func(vfs.Operation) *vfs.Failure
 	checking bool
 	failed   map[kafka.TopicPartition]error
-	watchful bool // look at everything after every step
-	// threads is how many logs are recovered, and closed, at a time. More than one makes the order of operations another each time:
-	// only where no fault is injected, whose outcome does not depend on it.
+	watchful bool // run a full check after every step
+	// threads is RecoveryThreads. More than one makes the operation order nondeterministic, so use that only without
+	// fault injection.
 	threads int
 }
 
@@ -58,7 +58,7 @@ func (w *world) part(topic string, cfg log.Config) *part {
 	return p
 }
 
-// options are those of a node on fsys.
+// options returns the options of a node on fsys.
 func options(fsys vfs.FS, threads int, now func() time.Time, background func(func())) log.DirsOptions {
 	return log.DirsOptions{FS: fsys, Paths: []string{dataDir}, RecoveryThreads: max(threads, 1), Now: now, Logger: discard, Background: background}
 }
@@ -75,7 +75,7 @@ func judge(parts []*part) func(kafka.TopicPartition, [16]byte) log.Verdict {
 	}
 }
 
-// start starts the node. up is false when that failed, as it may only with a failing disk.
+// start starts the node. up is false if an injected disk failure prevented it.
 func (w *world) start() (up bool, err error) {
 	alive := true
 	w.life = &alive
@@ -104,7 +104,7 @@ func (w *world) start() (up bool, err error) {
 	return true, nil
 }
 
-// drain runs what appends have left behind.
+// drain runs the pending background tasks.
 func (w *world) drain() {
 	for len(w.queue) > 0 {
 		work := w.queue[0]
@@ -114,7 +114,7 @@ func (w *world) drain() {
 	w.acknowledge()
 }
 
-// acknowledge tells producers what flushes in the background have made durable.
+// acknowledge marks batches as acknowledged once their deferred flush has completed.
 func (w *world) acknowledge() {
 	for _, p := range w.parts {
 		l, ok := w.log(p)
@@ -134,7 +134,7 @@ func (w *world) acknowledge() {
 	}
 }
 
-// lose ends the node: killed (the kernel keeps what was written), or without power.
+// lose simulates a process kill or power loss.
 func (w *world) lose(loss vfs.Loss, seed uint64) {
 	mem := w.mem
 	if loss != vfs.LoseNothing {
@@ -156,7 +156,7 @@ func (w *world) end() {
 	w.dirs, w.queue = nil, nil
 }
 
-// stop stops the node cleanly, as far as its disk lets it.
+// stop attempts a clean shutdown.
 func (w *world) stop() {
 	if w.dirs == nil {
 		return
@@ -167,7 +167,7 @@ func (w *world) stop() {
 	w.dirs, w.queue = nil, nil
 }
 
-// settle checks every open log and takes what is there as what was.
+// settle checks every open log and updates the model to its content.
 func (w *world) settle(loss vfs.Loss) error {
 	if w.dirs == nil {
 		return nil
@@ -197,7 +197,7 @@ func (w *world) settle(loss vfs.Loss) error {
 		f, err := p.check(v, loss)
 		v.Release()
 		if l.Err() != nil {
-			continue // the disk failed while we looked
+			continue // the disk failed during the check
 		}
 		if err != nil {
 			return err
@@ -207,7 +207,7 @@ func (w *world) settle(loss vfs.Loss) error {
 	return nil
 }
 
-// look checks every log that is in use, as it is.
+// checkAll checks every usable log against the model.
 func (w *world) look() error {
 	if w.dirs == nil {
 		return nil
@@ -236,17 +236,17 @@ func (w *world) look() error {
 	return nil
 }
 
-// claim takes the log by its word about what is on disk.
+// claim records the log's recovery point as a durability guarantee.
 func (p *part) claim(l *log.Log) {
 	v := l.View()
 	defer v.Release()
-	// A log start that was raised and is not on record yet says nothing about what lies below it.
+	// A recovery point raised by an uncheckpointed log start offset guarantees nothing.
 	if start := v.LogStartOffset; l.Err() == nil && (start <= p.logStart || l.RecoveryPoint() > start) {
 		p.synced = max(p.synced, min(l.RecoveryPoint(), p.end))
 	}
 }
 
-// log is the partition's log, while it can be used.
+// log returns the partition's log if it is usable.
 func (w *world) log(p *part) (*log.Log, bool) {
 	if w.dirs == nil || p.deleted || p.deleting {
 		return nil, false
@@ -265,13 +265,13 @@ func (w *world) create(p *part) error {
 	p.creating = true
 	l, err := w.dirs.Create(p.tp, p.id, p.cfg, "", !p.created)
 	if err != nil {
-		return nil // nothing is owed
+		return nil // nothing was acknowledged
 	}
 	if !p.created {
 		p.created = true
 		return nil
 	}
-	// It was here before and could not be loaded.
+	// The log already existed but had failed to load.
 	v := l.View()
 	defer v.Release()
 	f, err := p.check(v, vfs.LoseNothing)
@@ -284,13 +284,13 @@ func (w *world) create(p *part) error {
 	return err
 }
 
-// stamp gives timestamps that go up and down.
+// stamp returns non-monotonic timestamps.
 func (w *world) stamp() int64 {
 	w.ts += int64(w.rng.IntN(2000)) - 800
 	return w.now.UnixMilli() + w.ts%500
 }
 
-// build makes a batch of n records, and its entry but for the offsets.
+// build returns a batch of n records and its model entry, without offsets.
 func (w *world) build(n int, key func(int) string, null bool, prod *record.Producer, txn bool) (record.Batch, entry) {
 	b := record.NewBuilder(record.BuilderOptions{Producer: prod, Transactional: txn})
 	e := entry{pid: -1, txn: txn}
@@ -315,7 +315,7 @@ func (w *world) build(n int, key func(int) string, null bool, prod *record.Produ
 	return out, e
 }
 
-// place gives an entry its offsets.
+// assignOffsets sets the entry's offsets and epoch.
 func (e *entry) place(base int64, epoch int32, n int) {
 	e.base, e.last, e.epoch = base, base+int64(n)-1, epoch
 	for i := range e.records {
@@ -349,7 +349,7 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 			p.nextSeq[e.pid] = e.seq + int32(n)
 		}
 		if info.Held {
-			break // until its flush is done
+			break // acknowledged after its flush
 		}
 		if p.cfg.FlushMessages == 1 {
 			p.synced = p.end
@@ -357,7 +357,7 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 		l.SetHighWatermark(p.end)
 	case l.Err() == nil:
 		if errors.Is(err, producer.ErrOutOfOrderSequence) && (p.compacts() || !p.hasDataOf(e.pid, l)) {
-			// As in Kafka: what is known of the producer is a marker, its data was deleted.
+			// As in Kafka, the sequence resets when only the producer's marker remains in the log.
 			p.entries, p.nextSeq[e.pid] = p.entries[:len(p.entries)-1], 0
 			return nil
 		}
@@ -376,7 +376,7 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 	return nil
 }
 
-// hasDataOf says whether a batch of the producer can still be read.
+// hasDataOf reports whether the log still has a batch of the producer.
 func (p *part) hasDataOf(pid int64, l *log.Log) bool {
 	v := l.View()
 	defer v.Release()
@@ -388,7 +388,7 @@ func (p *part) hasDataOf(pid int64, l *log.Log) bool {
 	return false
 }
 
-// produce appends a batch of n records of a producer: pid -1 plain, else idempotent, and in a transaction with txn.
+// produce appends n records. pid -1 is a non-idempotent producer; txn makes the batch transactional.
 func (w *world) produce(p *part, n int, pid int64, txn bool) error {
 	var prod *record.Producer
 	if pid >= 0 {
@@ -399,7 +399,7 @@ func (w *world) produce(p *part, n int, pid int64, txn bool) error {
 	return w.append(p, b, e, n, log.AppendOptions{TxnVerified: true, Deferred: p.cfg.FlushMessages < 100 && !p.compacts() && w.rng.IntN(3) == 0})
 }
 
-// decide ends a producer's transaction.
+// decide commits or aborts a producer's transaction.
 func (w *world) decide(p *part, pid int64, commit bool) error {
 	b := record.NewEndTxnBatch(record.EndTxnMarker{Commit: commit, ProducerID: pid}, w.now.UnixMilli())
 	e := entry{pid: pid, marker: true, commit: commit, txn: true, crc: b.CRC()}
@@ -468,7 +468,7 @@ func (w *world) lead(p *part) error {
 	return nil
 }
 
-// truncate cuts the log before the i-th newest batch.
+// truncate removes the newest batches; back selects how many.
 func (w *world) truncate(p *part, back int) error {
 	l, ok := w.log(p)
 	if !ok || len(p.entries) == 0 {
@@ -477,7 +477,7 @@ func (w *world) truncate(p *part, back int) error {
 	e := p.entries[max(len(p.entries)-back, 0)]
 	x := max(e.base, p.logStart)
 	if x > e.base || e.base < max(p.mayStart, p.cleaned) {
-		return nil // no replica is asked for that
+		return nil // replication never truncates this far
 	}
 	p.doubt(x)
 	err := l.TruncateTo(x, "test")
@@ -512,7 +512,7 @@ func (w *world) deleteRecords(p *part, x int64) error {
 	return nil
 }
 
-// retain deletes by retention.
+// retain applies retention.
 func (w *world) retain(p *part) error {
 	l, ok := w.log(p)
 	if !ok {
@@ -560,7 +560,7 @@ func (w *world) delete(p *part) error {
 	return nil
 }
 
-// fetch reads a log as consumers do; the disk may fail under it.
+// fetch reads a log like a consumer, tolerating injected failures.
 func (w *world) fetch(p *part) error {
 	l, ok := w.log(p)
 	if !ok {
@@ -605,7 +605,7 @@ func (w *world) housekeep() error {
 	return nil
 }
 
-// snapshot is the ledger at one instant.
+// snapshot returns a copy of the model.
 func (w *world) snapshot() []*part {
 	out := make([]*part, len(w.parts))
 	for i, p := range w.parts {
@@ -614,7 +614,7 @@ func (w *world) snapshot() []*part {
 	return out
 }
 
-// recoverers is how many logs are recovered at a time after a crash that left parts: one, or several at once.
+// recoverers picks the number of recovery threads for a crash image.
 func recoverers(parts []*part) int {
 	n := int64(0)
 	for _, p := range parts {
@@ -623,10 +623,10 @@ func recoverers(parts []*part) int {
 	return []int{1, 4, 2}[n%3]
 }
 
-// examine opens what a crash has left and checks it against the ledger; then whether the node can go on with it.
+// examine recovers a crash image, checks it against the model and verifies that the node can continue.
 func examine(mem *vfs.Mem, parts []*part, loss vfs.Loss, now time.Time) error {
 	w := &world{rng: rand.New(rand.NewPCG(1, 2)), mem: mem, now: now, token: 1 << 20, threads: recoverers(parts)}
-	mem.SetClock(func() time.Time { return w.now }) // and not of the world it was copied from, which goes on
+	mem.SetClock(func() time.Time { return w.now }) // detach from the original world's clock
 	for _, p := range parts {
 		c := p.clone()
 		c.unsure = c.unsure || loss != vfs.LoseNothing
@@ -686,7 +686,7 @@ func examine(mem *vfs.Mem, parts []*part, loss vfs.Loss, now time.Time) error {
 	return w.look()
 }
 
-// retry sends a producer's last batch again: it must be recognised (P11).
+// retry resends a producer's last batch and expects a duplicate (P11).
 func (w *world) retry(p *part) error {
 	l, ok := w.log(p)
 	if !ok || p.compacts() {
@@ -714,7 +714,8 @@ func (w *world) retry(p *part) error {
 	return nil
 }
 
-// follow replicates a log from its start: the follower sees rising offsets and has the same in the end (A10).
+// follow replicates a log from its start and checks that the follower gets increasing offsets and the same content
+// (A10).
 func follow(leader *log.Log, p *part) error {
 	mem := vfs.NewMem()
 	if err := mem.MkdirAll("/f", 0o755); err != nil {
