@@ -18,7 +18,7 @@ func entry(t *testing.T, entries []Entry, name string) Entry {
 }
 
 // A topic setting's precedence is topic, per-broker, cluster-wide, static, default. Its synonyms list all of them.
-func TestB105_topic_values_say_where_they_come_from(t *testing.T) {
+func TestB105_topic_values_report_their_source(t *testing.T) {
 	t.Parallel()
 	static, _, err := Parse(Sources{File: "log.retention.hours=1\nmin.insync.replicas=2"})
 	if err != nil {
@@ -117,7 +117,7 @@ func TestValidateTopic(t *testing.T) {
 }
 
 // An invalid value in the metadata log counts as unset, so that it cannot break a read or a restart.
-func TestStoredNonsenseCountsAsNotSet(t *testing.T) {
+func TestInvalidStoredValuesCountAsUnset(t *testing.T) {
 	t.Parallel()
 	nonsense := map[string]string{"min.insync.replicas": "x", "log.retention.ms": "-7", "log.retention.hours": "1e99", "log.cleaner.min.cleanable.ratio": "NaN"}
 	layers := Layers{Broker: nonsense, Cluster: map[string]string{"min.insync.replicas": "2", "log.retention.ms": "y"}}

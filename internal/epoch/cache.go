@@ -116,17 +116,17 @@ func (c Cache) Range(from, to int64) Cache {
 // EndOffsetFor implements OffsetForLeaderEpoch for a log with end offset leo. It returns the greatest epoch not above
 // requested and that epoch's end offset, or -1, -1 if unknown. As in Kafka, an epoch older than the first entry is
 // returned with that entry's start offset.
-func (c Cache) EndOffsetFor(asked int32, leo int64) (epoch int32, end int64) {
+func (c Cache) EndOffsetFor(requested int32, leo int64) (epoch int32, end int64) {
 	last, ok := c.Latest()
 	switch {
-	case !ok || asked == -1 || asked > last.Epoch:
+	case !ok || requested == -1 || requested > last.Epoch:
 		return -1, -1
-	case asked == last.Epoch:
-		return asked, leo
+	case requested == last.Epoch:
+		return requested, leo
 	}
-	next := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].Epoch > asked })
+	next := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].Epoch > requested })
 	if next == 0 {
-		return asked, c.entries[0].StartOffset
+		return requested, c.entries[0].StartOffset
 	}
 	return c.entries[next-1].Epoch, c.entries[next].StartOffset
 }

@@ -80,14 +80,14 @@ func TestEpochVectorsLookup(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 20, 3, 35, 6, 50, 7, 80)
 	for _, v := range []struct {
-		asked, epoch int32
-		end          int64
+		requested, epoch int32
+		end              int64
 	}{{-1, -1, -1}, {-2, -2, 20}, {0, 0, 20}, {1, 1, 20}, {2, 2, 35}, {3, 3, 50}, {4, 3, 50}, {5, 3, 50}, {6, 6, 80}, {7, 7, 100}, {8, -1, -1}} {
-		if e, o := c.EndOffsetFor(v.asked, 100); e != v.epoch || o != v.end {
-			t.Errorf("endOffsetFor(%d) = (%d,%d), want (%d,%d)", v.asked, e, o, v.epoch, v.end)
+		if e, o := c.EndOffsetFor(v.requested, 100); e != v.epoch || o != v.end {
+			t.Errorf("endOffsetFor(%d) = (%d,%d), want (%d,%d)", v.requested, e, o, v.epoch, v.end)
 		}
-		if e, o := (Cache{}).EndOffsetFor(v.asked, 100); e != -1 || o != -1 {
-			t.Errorf("empty: endOffsetFor(%d) = (%d,%d)", v.asked, e, o)
+		if e, o := (Cache{}).EndOffsetFor(v.requested, 100); e != -1 || o != -1 {
+			t.Errorf("empty: endOffsetFor(%d) = (%d,%d)", v.requested, e, o)
 		}
 	}
 	for o, want := range map[int64]int32{0: -1, 19: -1, 20: 2, 34: 2, 35: 3, 49: 3, 50: 6, 79: 6, 80: 7, 99: 7, 100: 7, 1000: 7} {
@@ -107,7 +107,7 @@ func TestEpochVectorsLookup(t *testing.T) {
 }
 
 // After any assignments and truncations, entries strictly increase and earlier Cache values are unchanged.
-func TestCacheAlwaysRises(t *testing.T) {
+func TestCacheIsMonotonic(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		var c Cache

@@ -121,8 +121,8 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		return AppendInfo{}, &RecordListTooLargeError{len(batch), int(c.SegmentBytes)}
 	}
 	if o.Origin == OriginClient {
-		if info.Throttle, err = l.o.room.Admit(len(batch), l.o.Now); err != nil {
-			return AppendInfo{}, l.refused("append", err)
+		if info.Throttle, err = l.o.space.Admit(len(batch), l.o.Now); err != nil {
+			return AppendInfo{}, l.retriableError("append", err)
 		}
 	}
 
@@ -246,8 +246,8 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 	}
 	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
 	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic && l.o.Topic != kafka.TransactionTopic {
-		if _, err := l.o.room.Admit(clientBytes, l.o.Now); err != nil {
-			return AppendInfo{}, l.refused("append", err)
+		if _, err := l.o.space.Admit(clientBytes, l.o.Now); err != nil {
+			return AppendInfo{}, l.retriableError("append", err)
 		}
 	}
 	l.mu.Lock()
@@ -334,7 +334,7 @@ func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err
 			}
 		}
 		n, size := 1, batches[0].size
-		for n < len(batches) && !l.mustRoll(&batches[n], l.active.size+int64(size), true) && l.indexRoomFor(n) {
+		for n < len(batches) && !l.mustRoll(&batches[n], l.active.size+int64(size), true) && l.indexHasSpace(n) {
 			size += batches[n].size
 			n++
 		}
@@ -345,7 +345,7 @@ func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err
 	}
 	if l.pendingIndex() > pendingIndexEntries {
 		if err := l.writeIndexes(false); err != nil {
-			l.indexTrouble(err)
+			l.reportIndexError(err)
 		}
 	}
 	if c := l.config.Load(); l.leo-l.recoveryPoint.Load() >= c.FlushMessages || l.heldFrom >= 0 {
@@ -385,7 +385,7 @@ func (l *Log) afterFailure(published int64, err error) error {
 }
 
 // indexHasSpace reports whether n more entries fit in the active segment's indexes.
-func (l *Log) indexRoomFor(n int) bool {
+func (l *Log) indexHasSpace(n int) bool {
 	c := l.config.Load()
 	return len(l.active.offsets.Entries)+n < c.maxOffsetEntries() && len(l.active.times.Entries)+n < c.maxTimeEntries()
 }
@@ -425,7 +425,7 @@ func (l *Log) diskError(op string, err error) error {
 		return err
 	}
 	if IsFull(err) || outOfHandles(err) {
-		return l.refused(op, err)
+		return l.retriableError(op, err)
 	}
 	return l.offline(op, err)
 }
@@ -551,9 +551,9 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	if n, err := seg.file.WriteAt(data, pos); err != nil {
 		if mutantReusesOffset && n == len(data) {
 			l.active, l.activeMeta = st, meta
-			return l.refused("append", err)
+			return l.retriableError("append", err)
 		}
-		return l.takeBack(seg, pos, err)
+		return l.rollBack(seg, pos, err)
 	}
 	vfs.Failpoint("log-append-written")
 
@@ -579,7 +579,7 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 
 // rollBack truncates the file to pos after a failed write and syncs it, so that a crash cannot resurrect the bytes at
 // offsets that have been reused.
-func (l *Log) takeBack(seg *segment, pos int64, cause error) error {
+func (l *Log) rollBack(seg *segment, pos int64, cause error) error {
 	if err := seg.file.Truncate(pos); err != nil {
 		return l.offline("roll back append", errors.Join(err, cause))
 	}
@@ -587,8 +587,8 @@ func (l *Log) takeBack(seg *segment, pos int64, cause error) error {
 		return l.offline("roll back append", errors.Join(err, cause))
 	}
 	l.activeMeta.allocated = false
-	l.event(Event{Kind: EventAppendTakenBack, From: l.leo, To: l.leo, Cause: cause.Error()})
-	return l.refused("append", cause)
+	l.event(Event{Kind: EventAppendRolledBack, From: l.leo, To: l.leo, Cause: cause.Error()})
+	return l.retriableError("append", cause)
 }
 
 // afterPanic rolls back an append that panicked. If the in-memory state was partly updated, it also fails the log.
@@ -596,7 +596,7 @@ func (l *Log) afterPanic(cause error, written, committing bool, seg *segment, po
 	if !written {
 		return l.corrupt(l.leo, cause)
 	}
-	err := l.takeBack(seg, pos, cause)
+	err := l.rollBack(seg, pos, cause)
 	if committing && l.failed == nil {
 		return l.corrupt(l.leo, cause)
 	}

@@ -212,7 +212,7 @@ func TestA4_panic_during_an_append(t *testing.T) {
 
 // A4 with a panic in an index write, after the batch is stored: nothing is rolled back and no offset is reused. A panic
 // during a roll may fail the log.
-func TestA4_index_panics_behind_the_bytes(t *testing.T) {
+func TestA4_index_panics_after_the_write(t *testing.T) {
 	t.Parallel()
 	for file, kind := range map[string]vfs.OpKind{indexName(0): vfs.OpWrite, timeName(0): vfs.OpWrite, ".log": vfs.OpCreate, ".snapshot": vfs.OpCreate} {
 		for skip := range 3 {
@@ -286,7 +286,7 @@ func TestA5_disk_full(t *testing.T) {
 }
 
 // If the rollback also fails, the directory goes offline. After a restart the log end offset is unchanged.
-func TestA6_cut_fails(t *testing.T) {
+func TestA6_rollback_fails(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []vfs.OpKind{vfs.OpTruncate, vfs.OpSync} {
 		x := newTester(t, Config{})
@@ -319,7 +319,7 @@ func TestA6_cut_fails(t *testing.T) {
 }
 
 // No crash resurrects a failed batch at an offset that has been reused.
-func TestA9_failed_batch_stays_dead(t *testing.T) {
+func TestA9_failed_batch_never_reappears(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(50) {
 		x := newTester(t, Config{})

@@ -275,7 +275,7 @@ func (c *cleaning) cleanGroup(group [2]int) error {
 		c.result.BytesBefore += c.view.state(i).size
 		err := c.scan(i, 0, func(b record.Batch) error {
 			c.result.RecordsBefore += int64(b.Count())
-			out, entry, indexed, err := c.filter.of(b)
+			out, entry, indexed, err := c.filter.apply(b)
 			if err != nil || out == nil {
 				return err
 			}
@@ -507,9 +507,9 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	}
 	vfs.Failpoint("swap-done")
 	for _, s := range w.done {
-		nameFile(s.file)
-		nameFile(s.sealed.offsets.File)
-		nameFile(s.sealed.times.File)
+		unpinFile(s.file)
+		unpinFile(s.sealed.offsets.File)
+		unpinFile(s.sealed.times.File)
 	}
 	return nil
 }
@@ -547,7 +547,7 @@ func (l *Log) renameCleaned(segs []*segment, from, to string) error {
 func (l *Log) retireReplaced(old []*segment) error {
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for i, s := range old {
-		s.hold()
+		s.pin()
 		names := cleanedFiles(s.base)
 		if i > 0 {
 			names = append(names, snapshotName(s.base))

@@ -118,7 +118,7 @@ type filter struct {
 
 // apply returns the replacement for b: b itself, a rebuilt batch that is valid until the next call, or nil to drop it.
 // If indexed is set, b is an abort marker and entry belongs in the transaction index.
-func (f *filter) of(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
+func (f *filter) apply(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
 	if b.IsControl() {
 		empty, entry, indexed, err := f.txns.marker(b)
 		if err != nil {
@@ -211,8 +211,8 @@ func (f *filter) decide(b record.Batch) (kept int, tombstones bool, err error) {
 // rebuild returns b with only the records selected by keep (all if nil), at their original offsets. The result is valid
 // until the next call.
 func (f *filter) rebuild(b record.Batch, keep []bool, horizon *int64) (record.Batch, error) {
-	if room := record.HeaderSize + b.Length(); cap(f.built) < room {
-		f.built = make([]byte, 0, max(room, cleanedBufSize))
+	if size := record.HeaderSize + b.Length(); cap(f.built) < size {
+		f.built = make([]byte, 0, max(size, cleanedBufSize))
 	}
 	o := record.BuilderOptions{Codec: b.Codec(), TimestampType: b.TimestampType(), LogAppendTime: b.MaxTimestamp(),
 		Transactional: b.IsTransactional(), Control: b.IsControl(), BaseOffset: b.BaseOffset(), DeleteHorizon: horizon, SizeHint: b.Length(), Buffer: f.built}

@@ -12,11 +12,11 @@ const offsetMapEntrySize = 24
 // offsetMap maps each key in the dirty range to its latest offset. Keys are identified by 128 bits of their SHA-256, so
 // collisions are impractical. The table grows on demand to stay cache-friendly. It is not safe for concurrent use.
 type offsetMap struct {
-	slots []offsetSlot
-	most  int64 // maximum number of slots
-	size  int
-	limit int // maximum number of keys
-	load  float64
+	slots    []offsetSlot
+	maxSlots int64 // maximum number of slots
+	size     int
+	limit    int // maximum number of keys
+	load     float64
 	// latest is the highest offset covered by the map, or -1.
 	latest int64
 	// superseded is a bitmap, indexed by offset minus from, of records whose key occurs again later. It avoids hashing
@@ -42,11 +42,11 @@ const (
 // for the bitmap and 1/8 while resizing.
 func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
 	expected := to - from
-	most := max(maxBytes/offsetMapEntrySize, 1)
-	n := min(most, int64(float64(expected)/load)+1)
+	maxSlots := max(maxBytes/offsetMapEntrySize, 1)
+	n := min(maxSlots, int64(float64(expected)/load)+1)
 	limit := max(int64(float64(n)*load), 1)
 	n = max(n, limit+1) // keep one slot free so that probing terminates
-	m := &offsetMap{most: n, limit: int(limit), load: load, latest: -1, from: from}
+	m := &offsetMap{maxSlots: n, limit: int(limit), load: load, latest: -1, from: from}
 	m.slots = make([]offsetSlot, m.nextSize(0))
 	if expected > 0 && expected/8 <= maxBytes/supersededPart {
 		m.superseded = make([]uint64, (expected+63)/64)
@@ -57,16 +57,16 @@ func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
 // nextSize returns the slot count after the next resize.
 func (m *offsetMap) nextSize(now int64) int64 {
 	next := max(now*growth, firstSlots)
-	if next*8 > m.most {
-		return m.most
+	if next*8 > m.maxSlots {
+		return m.maxSlots
 	}
 	return next
 }
 
 // grow resizes the table if one more key would exceed the load factor.
-func (m *offsetMap) room() {
+func (m *offsetMap) grow() {
 	now := int64(len(m.slots))
-	if now == m.most || float64(m.size) < float64(now)*min(m.load, 0.7) {
+	if now == m.maxSlots || float64(m.size) < float64(now)*min(m.load, 0.7) {
 		return
 	}
 	old := m.slots
@@ -101,7 +101,7 @@ func (m *offsetMap) put(key []byte, offset int64) bool {
 	if m.size >= m.limit {
 		return false
 	}
-	m.room()
+	m.grow()
 	h := hashKey(key)
 	s := m.find(h)
 	if s.after == 0 {

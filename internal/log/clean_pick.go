@@ -51,7 +51,7 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 	nowMs := now.UnixMilli()
 	if c.MinCompactionLagMs > 0 {
 		for i := from; i < len(segs)-1; i++ {
-			if l.largestOfSegment(v, i) > nowMs-c.MinCompactionLagMs {
+			if l.segmentMaxTimestamp(v, i) > nowMs-c.MinCompactionLagMs {
 				bound = min(bound, segs[i].base)
 				break
 			}
@@ -88,7 +88,7 @@ func overdue(v *View, from int, before int64) (bool, error) {
 }
 
 // segmentMaxTimestamp returns the max timestamp of segment i, or its modification time if it has none.
-func (l *Log) largestOfSegment(v *View, i int) int64 {
+func (l *Log) segmentMaxTimestamp(v *View, i int) int64 {
 	if t := v.state(i).largest.timestamp; t >= 0 {
 		return t
 	}

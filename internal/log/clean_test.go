@@ -285,7 +285,7 @@ func TestS066_example(t *testing.T) {
 
 // A log is cleaned if it strictly exceeds the dirty ratio or is overdue. Records within min.compaction.lag.ms or at or
 // above an open transaction are kept.
-func TestS067_what_is_cleaned(t *testing.T) {
+func TestS067_cleanable_range(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		clean, dirty int64
@@ -730,7 +730,7 @@ func TestCleanOnADiskThatFails(t *testing.T) {
 }
 
 // Concurrent truncation, retention or disabling compaction aborts a pass without changes.
-func TestCleanGivesUp(t *testing.T) {
+func TestCleanAborts(t *testing.T) {
 	t.Parallel()
 	for name, disturb := range map[string]func(x *tester) error{
 		"truncation":  func(x *tester) error { return x.log.TruncateTo(20, "test") },
@@ -980,7 +980,7 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 }
 
 // Compaction preserves segment modification times, which retention uses for records without timestamps.
-func TestCompactionKeepsTheTimeOfFiles(t *testing.T) {
+func TestCompactionPreservesModificationTimes(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Cleanup: CleanupCompactDelete, SegmentBytes: 500, RetentionMs: 10_000}).open()
 	for i := range 8 {
@@ -1002,7 +1002,7 @@ func TestCompactionKeepsTheTimeOfFiles(t *testing.T) {
 }
 
 // If a truncation removes the records that supersede others, the pass aborts and the older records survive.
-func TestCleanGivesUpWhenNewerRecordsAreCutOff(t *testing.T) {
+func TestCleanAbortsWhenNewerRecordsAreTruncated(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 450})).open()
 	for i := range 8 { // four segments of two; the last two hold the same keys as the first two

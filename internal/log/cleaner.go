@@ -164,7 +164,7 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 	var bad *uncleanableError
 	switch {
 	case errors.As(err, &bad):
-		c.giveUp(l, bad)
+		c.markUncleanable(l, bad)
 		return false, err
 	case err != nil:
 		return false, err
@@ -230,7 +230,7 @@ func (c *Cleaner) forget(logs []*Log) {
 	maps.DeleteFunc(c.uncleanable, func(l *Log, _ Uncleanable) bool { return !open[l] })
 }
 
-func (c *Cleaner) giveUp(l *Log, why *uncleanableError) {
+func (c *Cleaner) markUncleanable(l *Log, why *uncleanableError) {
 	c.mu.Lock()
 	c.uncleanable[l] = Uncleanable{Dir: l.logDir, Offset: why.Offset, Cause: why.Err.Error()}
 	c.mu.Unlock()

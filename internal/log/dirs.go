@@ -94,14 +94,14 @@ type logDir struct {
 	cordoned atomic.Bool
 
 	shared Options // options common to all logs in the directory
-	room   *diskspace.Monitor
+	space  *diskspace.Monitor
 	// lowSpace is set at the soft limit, where file.delete.delay.ms is ignored.
-	pressed atomic.Bool
+	lowSpace atomic.Bool
 	// full is set when free space has reached the reserve.
 	full atomic.Bool
 	// The level that CheckDiskSpace last reported, and when.
-	toldLevel diskspace.Level
-	toldAt    time.Time
+	reportedLevel diskspace.Level
+	reportedAt    time.Time
 
 	mu      sync.Mutex
 	offline error // cause of the failure; nil while online
@@ -139,7 +139,7 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 	d := &Dirs{o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{}, work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles)}
 	for _, p := range o.Paths {
 		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1, flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
-			room: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
+			space: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
 		d.share(d.dirs[len(d.dirs)-1])
 	}
 	for _, ld := range d.dirs {
@@ -438,7 +438,7 @@ func (d *Dirs) share(ld *logDir) {
 		FlushSlots:    ld.flushSlots,
 		Scanned:       func(bytes int64) { d.loading.bytesDone.Add(bytes) },
 		Producers:     &d.producers,
-		room:          ld.room,
+		space:         ld.space,
 		Handles:       d.handles,
 	}
 }

@@ -25,7 +25,7 @@ import (
 // crash at any point leaves exactly one current log and loses no appends.
 
 // futureMarker names an empty file that marks a future log.
-const copyMark = "copy"
+const futureMarker = "copy"
 
 // ErrTopicNameTooLong is returned if a future log's directory name would exceed the file name limit.
 var ErrTopicNameTooLong = errors.New("the topic's name is too long for a move between log directories")
@@ -83,14 +83,14 @@ func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (
 	dir := filepath.Join(ld.path, futureName(tp))
 	l, err := Open(d.options(ld, tp, dir, old.o.TopicID, futureConfig(old.Config())))
 	if err == nil {
-		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, copyMark), nil)
+		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, futureMarker), nil)
 	}
 	if err == nil && start > 0 {
 		err = l.TruncateFullyAndStartAt(start, "aligning the future log with the current log start offset")
 	}
 	if err != nil {
 		if l != nil {
-			l.letGo()
+			l.abandon()
 		}
 		_ = d.o.FS.RemoveAll(dir)
 		return nil, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create future log of " + tp.String(), Err: err, Offline: !IsFull(err)})
@@ -185,7 +185,7 @@ func (l *Log) AdoptEpochs(c epoch.Cache) error {
 // On error the old log remains current, unless its directory has failed. The caller takes a failed directory offline.
 func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	d.mu.Lock()
-	copied, ok := d.futures[tp]
+	future, ok := d.futures[tp]
 	old, live := d.logs[tp]
 	d.mu.Unlock()
 	if !ok || !live {
@@ -197,18 +197,18 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 		defer d.mu.Unlock()
 		delete(d.futures, tp)
 	}()
-	to, from := d.dirOf(copied), d.dirOf(old)
+	to, from := d.dirOf(future), d.dirOf(old)
 	v := old.View()
 	hw := v.HighWatermark
 	v.Release()
-	l, err := d.underLiveName(tp, copied, to, hw, old)
+	l, err := d.underLiveName(tp, future, to, hw, old)
 	if err != nil {
 		return err
 	}
 	// Commit point. If this rename fails, the source directory has failed.
 	away := filepath.Join(from.path, suffixedName(tp, deleteSuffix))
 	if err := old.renameOpen(away); err != nil {
-		l.letGo()
+		l.abandon()
 		to.count.Add(-1)
 		return err
 	}
@@ -218,7 +218,7 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	d.mu.Unlock()
 	from.count.Add(-1)
 	install(l)
-	old.letGo()
+	old.abandon()
 	d.deleteLater(from, away, saturate.Millis(l.Config().FileDeleteDelayMs))
 	if err := d.unmark(l.Dir()); err != nil {
 		d.o.Logger.Warn("failed to remove future log marker; will retry at the next move or restart", "dir", l.Dir(), "cause", err)
@@ -228,21 +228,21 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 
 // underLiveName closes the future log, drops its -future suffix and reopens it with the marker intact. On error it
 // discards the future log.
-func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, hw int64, old *Log) (*Log, error) {
-	dir := copied.Dir()
+func (d *Dirs) underLiveName(tp kafka.TopicPartition, future *Log, to *logDir, hw int64, old *Log) (*Log, error) {
+	dir := future.Dir()
 	failed := func(op string, err error) error {
-		copied.letGo()
+		future.abandon()
 		d.deleteLater(to, dir, 0)
 		to.count.Add(-1)
 		return &StorageError{Dir: to.path, Op: op, Err: err, Offline: !IsFull(err)}
 	}
-	v := copied.View()
+	v := future.View()
 	start, end := v.LogStartOffset, v.EndOffset
 	v.Release()
-	if err := copied.Flush(); err != nil {
+	if err := future.Flush(); err != nil {
 		return nil, failed("flush future log of "+tp.String(), err)
 	}
-	if err := copied.Close(); err != nil {
+	if err := future.Close(); err != nil {
 		return nil, failed("close future log of "+tp.String(), err)
 	}
 	// A marker left on the current log by an earlier move would make the two indistinguishable.
@@ -250,7 +250,7 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, h
 		return nil, failed("unmark "+tp.String(), err)
 	}
 	if !d.marked(dir) { // future logs created by Kafka have no marker
-		if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, copyMark), nil); err != nil {
+		if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, futureMarker), nil); err != nil {
 			return nil, failed("mark future log of "+tp.String(), err)
 		}
 	}
@@ -269,13 +269,13 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, copied *Log, to *logDir, h
 		if v := l.View(); v.EndOffset != end || v.LogStartOffset != start {
 			err = fmt.Errorf("reopened with offsets %d to %d, want %d to %d", v.LogStartOffset, v.EndOffset, start, end)
 			v.Release()
-			l.letGo()
+			l.abandon()
 		} else {
 			v.Release()
 		}
 	}
 	if err == nil {
-		err = l.AdoptEpochs(copied.epochs) // Open drops a trailing epoch without records
+		err = l.AdoptEpochs(future.epochs) // Open drops a trailing epoch without records
 	}
 	if err != nil {
 		return nil, failed("open future log of "+tp.String(), err)
@@ -295,7 +295,7 @@ func (l *Log) renameOpen(to string) error {
 		return ErrClosed
 	}
 	for _, s := range l.list.segs {
-		s.hold()
+		s.pin()
 	}
 	if err := l.o.FS.Rename(l.o.Dir, to); err != nil {
 		return &StorageError{Dir: filepath.Dir(to), Op: "rename " + filepath.Base(l.o.Dir), Err: err, Offline: true}
@@ -308,7 +308,7 @@ func (l *Log) renameOpen(to string) error {
 }
 
 // abandon closes the log's files without flushing.
-func (l *Log) letGo() {
+func (l *Log) abandon() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.closed {
@@ -317,7 +317,7 @@ func (l *Log) letGo() {
 }
 
 func (d *Dirs) marked(dir string) bool {
-	_, err := d.o.FS.Stat(filepath.Join(dir, copyMark))
+	_, err := d.o.FS.Stat(filepath.Join(dir, futureMarker))
 	return err == nil
 }
 
@@ -326,7 +326,7 @@ func (d *Dirs) unmark(dir string) error {
 	if !d.marked(dir) {
 		return nil
 	}
-	if err := d.o.FS.Remove(filepath.Join(dir, copyMark)); err != nil && !isNotExist(err) {
+	if err := d.o.FS.Remove(filepath.Join(dir, futureMarker)); err != nil && !isNotExist(err) {
 		return err
 	}
 	return d.o.FS.SyncDir(dir)
@@ -335,7 +335,7 @@ func (d *Dirs) unmark(dir string) error {
 // resolvePromotions rolls back promotions interrupted by a crash, before any log is opened. If a partition is in two
 // directories, the marked one is discarded and the move must be requested again. names lists the subdirectories of each
 // log directory.
-func (d *Dirs) settleCopies(names map[*logDir][]string) {
+func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 	where := map[string][]*logDir{}
 	for ld, all := range names {
 		for _, name := range all {
@@ -403,7 +403,7 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 	}
 	d.mu.Unlock()
 	if twice {
-		l.letGo()
+		l.abandon()
 		d.deleteLater(ld, path, 0)
 		return nil
 	}
@@ -416,7 +416,7 @@ func (d *Dirs) loadFuture(ld *logDir, tp kafka.TopicPartition, path string, judg
 func (d *Dirs) matchFutures() {
 	if len(d.Offline()) == 0 {
 		for _, l := range d.Logs() {
-			if !l.wasCopy {
+			if !l.wasFuture {
 				continue
 			}
 			// The promotion committed, but a crash left the marker behind.
@@ -435,7 +435,7 @@ func (d *Dirs) matchFutures() {
 			d.orphans = append(d.orphans, l)
 			d.mu.Unlock()
 			d.dirOf(l).count.Add(-1)
-			l.letGo()
+			l.abandon()
 		case d.dirOf(old) == d.dirOf(l):
 			_ = d.DropFuture(l.tp()) // an error takes the directory offline
 		}

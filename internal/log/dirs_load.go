@@ -104,7 +104,7 @@ func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, top
 			}
 		}
 	}
-	d.settleCopies(found)
+	d.resolvePromotions(found)
 	for _, ld := range d.dirs {
 		all, ok := found[ld]
 		if !ok || ld.failure() != nil {
@@ -140,11 +140,11 @@ func (d *Dirs) Load(ctx context.Context, judge func(tp kafka.TopicPartition, top
 		}
 	}
 	done := make(chan struct{})
-	var telling sync.WaitGroup
-	telling.Go(func() { d.tellProgress(done) })
+	var reporter sync.WaitGroup
+	reporter.Go(func() { d.logProgress(done) })
 	wg.Wait()
 	close(done)
-	telling.Wait()
+	reporter.Wait()
 	if fatal == nil {
 		fatal = ctx.Err()
 	}
@@ -297,7 +297,7 @@ func (l *Log) renameAway(to string) error {
 		segs := l.list.segs
 		l.closeFiles()
 		for _, s := range segs {
-			s.hold()
+			s.pin()
 		}
 	}
 	if err := l.o.FS.Rename(l.o.Dir, to); err != nil {
@@ -314,7 +314,7 @@ func (l *Log) renameAway(to string) error {
 // low.
 func (d *Dirs) Housekeep(now time.Time) {
 	for _, l := range d.everyLog() {
-		if d.dirOf(l).pressed.Load() {
+		if d.dirOf(l).lowSpace.Load() {
 			l.DeleteDue(now.Add(farAhead))
 		} else {
 			l.DeleteDue(now)
@@ -323,7 +323,7 @@ func (d *Dirs) Housekeep(now time.Time) {
 	}
 	for _, ld := range d.dirs {
 		due := now
-		if ld.pressed.Load() {
+		if ld.lowSpace.Load() {
 			due = now.Add(farAhead)
 		}
 		for _, p := range ld.takeDue(due) {

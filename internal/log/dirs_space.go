@@ -14,7 +14,7 @@ import (
 // SetDiskLimits changes the free-space limits of all directories. They take effect within a second.
 func (d *Dirs) SetDiskLimits(limits diskspace.Limits) {
 	for _, ld := range d.dirs {
-		ld.room.SetLimits(limits)
+		ld.space.SetLimits(limits)
 	}
 }
 
@@ -25,7 +25,7 @@ func (d *Dirs) DiskSpace() []diskspace.Status {
 		if ld.failure() != nil {
 			continue
 		}
-		if r, ok := ld.room.Describe(); ok {
+		if r, ok := ld.space.Describe(); ok {
 			out = append(out, r)
 		}
 	}
@@ -44,7 +44,7 @@ func (d *Dirs) Full() (paths []string) {
 }
 
 // diskWarningInterval is the minimum time between repeated warnings for the same disk space level.
-const fillingLine = time.Hour
+const diskWarningInterval = time.Hour
 
 // CheckDiskSpace samples free space, emits disk events, and reports whether retention should run early. Call it about
 // once a second, from one goroutine.
@@ -54,22 +54,22 @@ func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 		if ld.failure() != nil {
 			continue
 		}
-		level := ld.room.Refresh(now)
-		ld.pressed.Store(level >= diskspace.SoftLimit)
+		level := ld.space.Refresh(now)
+		ld.lowSpace.Store(level >= diskspace.SoftLimit)
 		ld.full.Store(level == diskspace.Reserve)
 		short = short || level >= diskspace.SoftLimit
 		// Compare with the last reported level, since an append may have changed the level between samples.
-		if changed := level != ld.toldLevel; changed || level != diskspace.Plenty && now.Sub(ld.toldAt) >= fillingLine {
-			d.tellRoom(ld, ld.toldLevel, level)
-			ld.toldLevel, ld.toldAt = level, now
+		if changed := level != ld.reportedLevel; changed || level != diskspace.Plenty && now.Sub(ld.reportedAt) >= diskWarningInterval {
+			d.reportDiskSpace(ld, ld.reportedLevel, level)
+			ld.reportedLevel, ld.reportedAt = level, now
 		}
 	}
 	return short
 }
 
 // reportDiskSpace emits a disk space event for ld.
-func (d *Dirs) tellRoom(ld *logDir, before, level diskspace.Level) {
-	r, ok := ld.room.Describe()
+func (d *Dirs) reportDiskSpace(ld *logDir, before, level diskspace.Level) {
+	r, ok := ld.space.Describe()
 	if !ok {
 		return
 	}
@@ -93,7 +93,7 @@ func (d *Dirs) tellRoom(ld *logDir, before, level diskspace.Level) {
 }
 
 // growthWindow is the interval between log size samples. Growth is measured over one to two windows.
-const growthStretch = 5 * time.Minute
+const growthWindow = 5 * time.Minute
 
 // TopicGrowth is the growth rate of a topic in one directory.
 type TopicGrowth struct {
@@ -108,7 +108,7 @@ func (d *Dirs) markSizes(now time.Time, first bool) {
 	if first {
 		d.growth.marked = time.Time{}
 	}
-	if !d.growth.marked.IsZero() && now.Sub(d.growth.marked) < growthStretch {
+	if !d.growth.marked.IsZero() && now.Sub(d.growth.marked) < growthWindow {
 		return
 	}
 	d.growth.markedBefore, d.growth.marked = d.growth.marked, now
@@ -120,7 +120,7 @@ func (d *Dirs) markSizes(now time.Time, first bool) {
 }
 
 // Growing returns up to limit of the fastest-growing topics in the directory at path.
-func (d *Dirs) Growing(path string, most int) []TopicGrowth {
+func (d *Dirs) Growing(path string, limit int) []TopicGrowth {
 	d.growth.Lock()
 	defer d.growth.Unlock()
 	since, before := d.growth.markedBefore, true
@@ -156,7 +156,7 @@ func (d *Dirs) Growing(path string, most int) []TopicGrowth {
 	slices.SortFunc(out, func(a, b TopicGrowth) int {
 		return cmp.Or(cmp.Compare(b.BytesPerSecond, a.BytesPerSecond), cmp.Compare(a.Topic, b.Topic))
 	})
-	return out[:min(len(out), most)]
+	return out[:min(len(out), limit)]
 }
 
 // ReleaseBallast frees one slice of the directory's reserve file and reports whether there was one. The file is
@@ -166,7 +166,7 @@ func (d *Dirs) ReleaseBallast(path string) bool {
 	if !ok {
 		return false
 	}
-	return ld.room.Release()
+	return ld.space.Release()
 }
 
 // releaseAtStart shrinks the reserve file so that the broker can start on a full disk.

@@ -60,7 +60,7 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 // TestE072_reserve_rejects_only_clients: at the reserve, client writes fail with a disk-full error. Coordinator writes,
 // reads, deletes and retention continue, and the directory stays online. Writes resume without an offset gap when space
 // is freed.
-func TestE072_reserve_refuses_clients_alone(t *testing.T) {
+func TestE072_reserve_rejects_only_clients(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
 	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "/a", true)
@@ -110,8 +110,8 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 14000) // above the hysteresis margin, but too little for the rejected write
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if rooms := d.DiskSpace(); len(rooms) != 2 || rooms[0].Level != diskspace.Reserve || rooms[0].Refused != 2 || rooms[1].Level != diskspace.Plenty {
-		t.Errorf("%+v", rooms)
+	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Refused != 2 || status[1].Level != diskspace.Plenty {
+		t.Errorf("%+v", status)
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
 	x.now = x.now.Add(3 * time.Second)
@@ -169,7 +169,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 }
 
 // Writes are admitted if free space is unknown or the limits are zero.
-func TestRoomUnknownAdmits(t *testing.T) {
+func TestUnknownFreeSpaceAdmitsWrites(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a", "/b")
 	fault.Add(vfs.Rule{Kind: vfs.OpStat, Name: "/a", Count: -1, Err: errors.New("no idea")})
@@ -180,7 +180,7 @@ func TestRoomUnknownAdmits(t *testing.T) {
 		}
 		r, _ := d.dir(path)
 		for range 3 {
-			if wait, err := r.room.Admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
+			if wait, err := r.space.Admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
 				t.Errorf("%s: %v %v", path, wait, err)
 			}
 		}
@@ -191,7 +191,7 @@ func TestRoomUnknownAdmits(t *testing.T) {
 }
 
 // Growing topics are reported fastest first, and a level change is logged once.
-func TestGrowingTopicsAreTold(t *testing.T) {
+func TestGrowingTopicsAreReported(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	fill := func(topic string, n int) {
@@ -205,7 +205,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	}
 	fill("idle", 20)
 	for range 2 {
-		x.now = x.now.Add(growthStretch)
+		x.now = x.now.Add(growthWindow)
 		d.CheckDiskSpace(x.now)
 	}
 	fill("slow", 1)
@@ -230,11 +230,11 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 }
 
 // The reserve file is created when there is space, released for startup on a full disk, and then restored.
-func TestBallastMakesRoomForAStart(t *testing.T) {
+func TestBallastFreesSpaceForStartup(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a")
 	d.CheckDiskSpace(x.now)
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast {
 		t.Fatalf("ballast of %d bytes", n)
 	}
 	fault.SetUsage("/a", 1<<30, 0)
@@ -247,7 +247,7 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast-diskspace.BallastSlice {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast-diskspace.BallastSlice {
 		t.Errorf("%d bytes of ballast on a full disk", n)
 	}
 	for i := range 6 {
@@ -264,7 +264,7 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast {
 		t.Errorf("%d bytes of ballast with room again", n)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
@@ -273,7 +273,7 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 }
 
 // A rejection at the reserve satisfies IsFull and has an actionable message.
-func TestNoRoomIsAFullDisk(t *testing.T) {
+func TestReserveErrorIsDiskFull(t *testing.T) {
 	t.Parallel()
 	var err error = &StorageError{Dir: "/d", Op: "append", Err: &diskspace.FullError{Usable: 1, Reserve: 2}}
 	if !IsFull(err) || !errors.Is(err, syscall.ENOSPC) {

@@ -476,7 +476,7 @@ func TestS065_start_after_a_kill(t *testing.T) {
 }
 
 // A recreated topic does not inherit the checkpointed offsets of its predecessor.
-func TestPositionsOfAnEarlierTopic(t *testing.T) {
+func TestRecreatedTopicIgnoresOldCheckpoints(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
 	l := b.create("t", 0, Config{})
@@ -664,7 +664,7 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 }
 
 // Verify accepts a producer snapshot that refers to a segment's last batch after compaction has removed that batch.
-func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
+func TestVerifyAcceptsAGapAtTheEndOfASegment(t *testing.T) {
 	t.Parallel()
 	size := len(idempotent(1, 0, 0, 2, false))
 	x := newTester(t, Config{SegmentBytes: int32(2 * size)}).open()
@@ -688,7 +688,7 @@ func TestVerifyKnowsAGapAtTheEndOfASegment(t *testing.T) {
 
 // Records appended after a truncation below the cleaner checkpoint are still dirty after a kill. Otherwise a tombstone
 // could expire without removing earlier values.
-func TestACheckpointDoesNotCleanOtherRecords(t *testing.T) {
+func TestLoweredCleanerCheckpointSurvivesAKill(t *testing.T) {
 	for name, goBack := range map[string]func(*broker, *Log) error{
 		"truncation": func(_ *broker, l *Log) error { return l.TruncateTo(0, "test") },
 		"start over": func(_ *broker, l *Log) error { return l.TruncateFullyAndStartAt(0, "test") },

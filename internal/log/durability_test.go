@@ -11,7 +11,7 @@ import (
 )
 
 // An append's flush syncs a new segment's directory entry even while an earlier, slower flush is still in progress.
-func TestFlushWaitsForNoOther(t *testing.T) {
+func TestFlushSyncsDirectoryDuringAnotherFlush(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{FlushMessages: 3, SegmentBytes: 250})
 	f := x.onFault()
@@ -59,7 +59,7 @@ func TestUnsyncedTailIsFlushedAtOpen(t *testing.T) {
 
 // A crash does not resurrect the producer snapshot of truncated records, which would be applied to the records that
 // replaced them.
-func TestSnapshotOfCutRecordsStaysAway(t *testing.T) {
+func TestTruncatedSnapshotDoesNotReappear(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(recoverFrom(0))
 	for i := range int32(4) {
@@ -347,7 +347,7 @@ func TestNoCleanMarkerAfterAFailedClose(t *testing.T) {
 }
 
 // The log start offset stays checkpointed while retention deletes segments, since a crash could restore their files.
-func TestLogStartStaysOnRecordWhileSegmentsGo(t *testing.T) {
+func TestLogStartStaysCheckpointedDuringDeletion(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d")
 	f := vfs.NewFault(b.mem)
@@ -393,7 +393,7 @@ func TestLogStartStaysOnRecordWhileSegmentsGo(t *testing.T) {
 
 // The log start offset is checkpointed before the recovery point that it raised, since the data below it may be
 // unflushed.
-func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
+func TestLogStartIsCheckpointedBeforeTheRecoveryPoint(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d")
 	f := vfs.NewFault(b.mem)
@@ -434,7 +434,7 @@ func TestLogStartIsOnRecordBeforeTheRecoveryPointThatItRaised(t *testing.T) {
 
 // A killed process's unsynced truncation is synced before the next append, so power loss cannot resurrect the truncated
 // batch.
-func TestCutOfAKilledProcessIsDurableBeforeAnAppend(t *testing.T) {
+func TestUnsyncedTruncationIsSyncedBeforeAnAppend(t *testing.T) {
 	t.Parallel()
 	cuts := 0
 	for n, more := 0, true; more; n++ {

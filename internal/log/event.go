@@ -13,19 +13,19 @@ type EventKind int
 
 // Event kinds, with the meaning of the Event fields for each.
 const (
-	EventTruncated       EventKind = iota // From and To are the old and new log end offsets
-	EventStartedAt                        // the log was fully truncated and restarts at To
-	EventLogStartMoved                    // From and To are the old and new log start offsets
-	EventRecovered                        // recovery dropped Bytes; the log ends at To, checkpoints reached From
-	EventRebuilt                          // Cause names the rebuilt index, snapshot or checkpoint
-	EventSegmentRolled                    // To is the new segment's base offset
-	EventSegmentsDeleted                  // offsets [From, To) were deleted
-	EventAppendTakenBack                  // a failed append was rolled back to offset To
-	EventOffline                          // the log's directory failed
-	EventHeldByFuture                     // a future timestamp blocks retention of the segment at From
-	EventCleaned                          // offsets [From, To) were compacted, saving Bytes
-	EventLost                             // the log, ending at To, is corrupt; see Cause
-	EventUncleanable                      // compaction stopped at corrupt data at From
+	EventTruncated        EventKind = iota // From and To are the old and new log end offsets
+	EventStartedAt                         // the log was fully truncated and restarts at To
+	EventLogStartMoved                     // From and To are the old and new log start offsets
+	EventRecovered                         // recovery dropped Bytes; the log ends at To, checkpoints reached From
+	EventRebuilt                           // Cause names the rebuilt index, snapshot or checkpoint
+	EventSegmentRolled                     // To is the new segment's base offset
+	EventSegmentsDeleted                   // offsets [From, To) were deleted
+	EventAppendRolledBack                  // a failed append was rolled back to offset To
+	EventOffline                           // the log's directory failed
+	EventHeldByFuture                      // a future timestamp blocks retention of the segment at From
+	EventCleaned                           // offsets [From, To) were compacted, saving Bytes
+	EventLost                              // the log, ending at To, is corrupt; see Cause
+	EventUncleanable                       // compaction stopped at corrupt data at From
 )
 
 var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered", "log file rebuilt",
@@ -75,7 +75,7 @@ func (l *Log) report(e Event) {
 		record(ledger.LogLost, ledger.DiskInfo{Log: &change})
 	case EventUncleanable:
 		record(ledger.LogUncleanable, ledger.DiskInfo{Log: &change})
-	case EventAppendTakenBack: // producers retry on a full disk
+	case EventAppendRolledBack: // producers retry on a full disk
 		if ok, suppressed := l.rollbackLines.Allow(l.now(), 1); ok {
 			record(ledger.AppendRolledBack, ledger.DiskInfo{Log: &change, Suppressed: suppressed})
 		}

@@ -98,10 +98,10 @@ func (l *Log) flushHeld() {
 		l.mu.Lock()
 		more = err == nil && l.heldFrom >= 0
 		l.flushing = more
-		told := l.onFlushed
+		onFlushed := l.onFlushed
 		l.mu.Unlock()
-		if told != nil {
-			told(err)
+		if onFlushed != nil {
+			onFlushed(err)
 		}
 	}
 }

@@ -26,11 +26,11 @@ type Handles struct {
 }
 
 // minHandles is the lowest limit, since one operation needs several files.
-const leastHandles = 16
+const minHandles = 16
 
 // NewHandles returns a cache of at most limit (at least 16) open files.
 func NewHandles(fsys vfs.FS, limit int) *Handles {
-	return &Handles{fs: fsys, limit: max(limit, leastHandles)}
+	return &Handles{fs: fsys, limit: max(limit, minHandles)}
 }
 
 // HandleStats holds the current and cumulative file counts of Handles.
@@ -74,11 +74,11 @@ type handle struct {
 	kind  fileKind
 
 	// users counts the calls in progress, or is notOpen. Transitions to and from notOpen require owner.mu.
-	users atomic.Int32
-	file  vfs.File // valid while users >= 0
-	slot  int32    // index in owner.open; slot and pinned are guarded by owner.mu
-	held  bool
-	final atomic.Bool // set by Close
+	users  atomic.Int32
+	file   vfs.File // valid while users >= 0
+	slot   int32    // index in owner.open; slot and pinned are guarded by owner.mu
+	pinned bool
+	final  atomic.Bool // set by Close
 
 	used  atomic.Bool // CLOCK reference bit
 	dirty atomic.Bool // has unsynced writes
@@ -103,30 +103,30 @@ func (hs *Handles) lazy(fsys vfs.FS, dir string, base int64, kind fileKind) (vfs
 }
 
 // adopt adds an open file to the cache. Set pinned if the file still has a temporary name.
-func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, held bool) vfs.File {
+func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, pinned bool) vfs.File {
 	if hs == nil {
 		return f
 	}
-	h := &handle{owner: hs, dir: dir, base: base, kind: kind, file: f, held: held}
+	h := &handle{owner: hs, dir: dir, base: base, kind: kind, file: f, pinned: pinned}
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
-	hs.makeRoom()
+	hs.evict()
 	hs.insert(h)
 	return h
 }
 
 // pinFile keeps f open because it is about to be renamed or replaced.
-func holdFile(f vfs.File) {
+func pinFile(f vfs.File) {
 	if h, ok := f.(*handle); ok {
-		h.hold()
+		h.pin()
 	}
 }
 
 // unpinFile makes f evictable once it has its final name.
-func nameFile(f vfs.File) {
+func unpinFile(f vfs.File) {
 	if h, ok := f.(*handle); ok {
 		h.owner.mu.Lock()
-		h.held = false
+		h.pinned = false
 		h.owner.mu.Unlock()
 	}
 }
@@ -149,7 +149,7 @@ func (hs *Handles) remove(h *handle) {
 
 // evict closes idle files until the cache is below its limit. It prefers clean files: a dirty one must be synced first,
 // or a writeback error would go unnoticed. The caller holds hs.mu.
-func (hs *Handles) makeRoom() {
+func (hs *Handles) evict() {
 	for len(hs.open) >= hs.limit {
 		if !hs.closeOne(false) && !hs.closeOne(true) {
 			return
@@ -163,7 +163,7 @@ func (hs *Handles) closeOne(dirtyToo bool) bool {
 			hs.hand = 0
 		}
 		h := hs.open[hs.hand]
-		if h.held || h.dirty.Load() && !dirtyToo || h.used.Swap(false) || !h.users.CompareAndSwap(0, notOpen) {
+		if h.pinned || h.dirty.Load() && !dirtyToo || h.used.Swap(false) || !h.users.CompareAndSwap(0, notOpen) {
 			hs.hand++
 			continue
 		}
@@ -181,7 +181,7 @@ func (hs *Handles) closeOne(dirtyToo bool) bool {
 }
 
 // acquire opens the file if necessary and prevents its eviction until release.
-func (h *handle) take() (vfs.File, error) {
+func (h *handle) acquire() (vfs.File, error) {
 	for {
 		n := h.users.Load()
 		if n < 0 {
@@ -204,7 +204,7 @@ func (h *handle) take() (vfs.File, error) {
 		h.users.Add(1)
 		return h.file, nil
 	}
-	hs.makeRoom()
+	hs.evict()
 	f, err := hs.openFile(h)
 	for try := 0; outOfHandles(err) && try < outOfHandlesTries; try++ {
 		// The rest of the process has exhausted the descriptor limit.
@@ -240,20 +240,20 @@ func (hs *Handles) openFile(h *handle) (vfs.File, error) {
 
 func (h *handle) path() string { return filepath.Join(h.dir, h.kind.name(h.base)) }
 
-func (h *handle) give() {
+func (h *handle) release() {
 	if h.users.Add(-1) == 0 && h.final.Load() {
 		h.Close()
 	}
 }
 
-func (h *handle) hold() {
-	if _, err := h.take(); err != nil {
+func (h *handle) pin() {
+	if _, err := h.acquire(); err != nil {
 		return // the next read reports the error
 	}
 	h.owner.mu.Lock()
-	h.held = true
+	h.pinned = true
 	h.owner.mu.Unlock()
-	h.give()
+	h.release()
 }
 
 // Close closes the file once the calls in progress have finished.
@@ -272,34 +272,34 @@ func (h *handle) Close() error {
 }
 
 func (h *handle) ReadAt(p []byte, off int64) (int, error) {
-	f, err := h.take()
+	f, err := h.acquire()
 	if err != nil {
 		return 0, err
 	}
-	defer h.give()
+	defer h.release()
 	return f.ReadAt(p, off)
 }
 
 func (h *handle) WriteAt(p []byte, off int64) (int, error) {
-	f, err := h.takeToWrite()
+	f, err := h.acquireForWrite()
 	if err != nil {
 		return 0, err
 	}
-	defer h.give()
+	defer h.release()
 	return f.WriteAt(p, off)
 }
 
 func (h *handle) Truncate(size int64) error {
-	f, err := h.takeToWrite()
+	f, err := h.acquireForWrite()
 	if err != nil {
 		return err
 	}
-	defer h.give()
+	defer h.release()
 	return f.Truncate(size)
 }
 
-func (h *handle) takeToWrite() (vfs.File, error) {
-	f, err := h.take()
+func (h *handle) acquireForWrite() (vfs.File, error) {
+	f, err := h.acquire()
 	if err == nil {
 		h.dirty.Store(true)
 	}
@@ -311,11 +311,11 @@ func (h *handle) Sync() error {
 	if err := h.lost.Load(); err != nil {
 		return *err
 	}
-	f, err := h.take()
+	f, err := h.acquire()
 	if err != nil {
 		return err
 	}
-	defer h.give()
+	defer h.release()
 	h.dirty.Store(false)
 	if err := f.Sync(); err != nil {
 		h.dirty.Store(true)
@@ -333,11 +333,11 @@ func (h *handle) Size() (int64, error) {
 		}
 		return info.Size(), nil
 	}
-	f, err := h.take()
+	f, err := h.acquire()
 	if err != nil {
 		return 0, err
 	}
-	defer h.give()
+	defer h.release()
 	return f.Size()
 }
 
@@ -349,13 +349,13 @@ func (h *handle) OSFile() (*os.File, bool) { return nil, false }
 
 // Lend returns the underlying file, which stays open until done is called.
 func (h *handle) Lend() (f *os.File, done func(), ok bool) {
-	file, err := h.take()
+	file, err := h.acquire()
 	if err != nil {
 		return nil, nil, false // the fallback read reports the error
 	}
 	if f, ok = file.OSFile(); !ok {
-		h.give()
+		h.release()
 		return nil, nil, false
 	}
-	return f, h.give, true
+	return f, h.release, true
 }

@@ -80,7 +80,7 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 
 // A view stays readable through retention, truncation, compaction and log deletion, even if its files were evicted from
 // the cache.
-func TestClosedFilesOutliveTheirNames(t *testing.T) {
+func TestEvictedFilesStayReadableAfterRename(t *testing.T) {
 	t.Parallel()
 	for name, act := range map[string]func(b *broker, l *Log){
 		"retention": func(b *broker, l *Log) {
@@ -109,7 +109,7 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 			b.dirs.Housekeep(b.now.Add(farAhead))
 		},
 	} {
-		b, open, _ := boundedBroker(t, leastHandles)
+		b, open, _ := boundedBroker(t, minHandles)
 		l := b.create("t", 0, Config{SegmentBytes: 1000})
 		b.produce("t", 0, 40)
 		for p := range int32(4) { // evicts all files of topic t
@@ -147,11 +147,11 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 // If the sync before evicting a dirty file fails, the next sync returns the error and the directory goes offline.
 func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 	t.Parallel()
-	b, _, fault := boundedBroker(t, leastHandles)
+	b, _, fault := boundedBroker(t, minHandles)
 	l := b.create("t", 0, Config{})
 	b.produce("t", 0, 1)
 	fault.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0", Err: syscall.EIO})
-	for p := range int32(3 * leastHandles) {
+	for p := range int32(3 * minHandles) {
 		b.create("other", p, Config{})
 		b.produce("other", p, 1)
 	}
@@ -169,10 +169,10 @@ func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 // Running out of file descriptors fails or delays a call but takes no directory offline.
 func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 	t.Parallel()
-	b, _, fault := boundedBroker(t, leastHandles)
+	b, _, fault := boundedBroker(t, minHandles)
 	l := b.create("t", 0, Config{})
 	b.produce("t", 0, 1)
-	for p := range int32(2 * leastHandles) {
+	for p := range int32(2 * minHandles) {
 		b.create("other", p, Config{})
 		b.produce("other", p, 1)
 	}
@@ -188,7 +188,7 @@ func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 func TestHandlesUnderLoad(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
-	hs := NewHandles(mem, leastHandles)
+	hs := NewHandles(mem, minHandles)
 	var files []vfs.File
 	for i := range int64(60) {
 		f, err := mem.OpenFile("/"+logName(i), os.O_RDWR|os.O_CREATE, 0o644)
@@ -217,8 +217,8 @@ func TestHandlesUnderLoad(t *testing.T) {
 				case 2:
 					_, err = files[i].Size()
 				case 3:
-					holdFile(files[i])
-					nameFile(files[i])
+					pinFile(files[i])
+					unpinFile(files[i])
 				}
 				if _, e := files[i].ReadAt(buf, 0); e != nil || err != nil || string(buf) != fmt.Sprintf("%08d", i) {
 					t.Errorf("%d: %q, %v, %v", i, buf, e, err)

@@ -84,7 +84,7 @@ type Options struct {
 	// Handles is the shared file cache. If nil, all segment files stay open.
 	Handles *Handles
 	// space throttles or rejects writes when disk space is low. nil admits all writes.
-	room *diskspace.Monitor
+	space *diskspace.Monitor
 	// Background queues the flush of sealed segments after a roll. If nil, they are synced by the next Flush.
 	Background func(func())
 	// OnFlushed is called, with no locks held, after a deferred flush advances View.AckEnd or fails.
@@ -145,13 +145,13 @@ type Log struct {
 	onFlushed             func(error)
 	truncations           int // lets flushes and the cleaner detect a concurrent truncation
 	pendingDeletes        []pendingDelete
-	largestHeld           int64 // segment base of the last EventHeldByFuture
+	blockedSegment        int64 // segment base of the last EventHeldByFuture
 	batches               []batchInfo
 	syncQueued            bool
 
-	names   []string    // directory listing cached during Open; nil when stale
-	wasCopy bool        // Open found futureMarker in the directory
-	loaded  loadedState // durable state after a clean load
+	names     []string    // directory listing cached during Open; nil when stale
+	wasFuture bool        // Open found futureMarker in the directory
+	loaded    loadedState // durable state after a clean load
 	// sizeMarked and sizeBefore are the last two samples of Dirs.markSizes, guarded by Dirs.growth.
 	sizeMarked, sizeBefore int64
 }
@@ -182,7 +182,7 @@ type pendingDelete struct {
 func (l *Log) now() time.Time { return l.o.Now() }
 
 // Topic returns the topic name.
-func (l *Log) Topic() string    { return l.o.Topic }
+func (l *Log) Topic() string { return l.o.Topic }
 
 // Partition returns the partition index.
 func (l *Log) Partition() int32 { return l.o.Partition }
@@ -376,7 +376,7 @@ func (l *Log) lose(damage *CorruptError) {
 }
 
 // retriableError returns the error of an operation that failed and was rolled back.
-func (l *Log) refused(op string, err error) error {
+func (l *Log) retriableError(op string, err error) error {
 	return &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err}
 }
 

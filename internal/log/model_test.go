@@ -106,10 +106,10 @@ func (k *machine) truncate() {
 	}
 	v := k.x.log.View()
 	defer v.Release()
-	k.cutModel(at, v)
+	k.truncateModel(at, v)
 }
 
-func (k *machine) cutModel(at int64, v *View) {
+func (k *machine) truncateModel(at int64, v *View) {
 	m := &k.m
 	if at >= m.end {
 		return

@@ -111,7 +111,7 @@ func (l *Log) ProducerStates() []ProducerState {
 	defer l.mu.Unlock()
 	out := make([]ProducerState, 0, len(l.producers.ByID))
 	for _, st := range l.producers.ByID {
-		s := ProducerState{st.Id, st.Epoch, record.NoSequence, st.LastTimestamp, st.CoordinatorEpoch, st.TxnFirstOffset}
+		s := ProducerState{st.ID, st.Epoch, record.NoSequence, st.LastTimestamp, st.CoordinatorEpoch, st.TxnFirstOffset}
 		if m, ok := st.LastBatch(); ok {
 			s.LastSequence = m.LastSequence
 		}

@@ -187,7 +187,7 @@ func TestS042_duplicate_at_a_roll(t *testing.T) {
 }
 
 // A rejected batch does not advance the producer's sequence.
-func TestB062_refused_batches_leave_no_trace(t *testing.T) {
+func TestB062_rejected_batches_leave_no_trace(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	f := x.onFault()

@@ -102,7 +102,7 @@ func bytesFrom(fsys vfs.FS, dir string, point int64) (total int64) {
 }
 
 // logProgress logs the loading progress periodically until done is closed.
-func (d *Dirs) tellProgress(done <-chan struct{}) {
+func (d *Dirs) logProgress(done <-chan struct{}) {
 	ticker := time.NewTicker(progressEvery)
 	defer ticker.Stop()
 	for {

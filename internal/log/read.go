@@ -267,7 +267,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 				return Found{}, false, err
 			}
 			if !ok || b.base < v.LogStartOffset {
-				if l, err = v.largestFrom(i, v.LogStartOffset); err != nil {
+				if l, err = v.maxTimestampFrom(i, v.LogStartOffset); err != nil {
 					return Found{}, false, err
 				}
 			}
@@ -292,7 +292,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 }
 
 // maxTimestampFrom returns the max timestamp in segment i at or above offset.
-func (v *View) largestFrom(i int, offset int64) (timestampOffset, error) {
+func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
 	seg, st := v.list.segs[i], v.state(i)
 	largest := timestampOffset{record.NoTimestamp, seg.base}
 	first, ok, err := v.locate(i, offset)
@@ -312,7 +312,7 @@ func (v *View) largestFrom(i int, offset int64) (timestampOffset, error) {
 		if t := h.MaxTimestamp(); t > largest.timestamp {
 			last := h.LastOffset()
 			if h.BaseOffset() < offset {
-				if t, err = v.largestRecord(seg, pos, h.Length(), offset); err != nil {
+				if t, err = v.maxRecordTimestamp(seg, pos, h.Length(), offset); err != nil {
 					return largest, err
 				}
 			}
@@ -325,7 +325,7 @@ func (v *View) largestFrom(i int, offset int64) (timestampOffset, error) {
 }
 
 // maxRecordTimestamp returns the max timestamp of the batch's records at or above offset, or -1.
-func (v *View) largestRecord(seg *segment, pos int64, size int, offset int64) (int64, error) {
+func (v *View) maxRecordTimestamp(seg *segment, pos int64, size int, offset int64) (int64, error) {
 	b, err := readBatch(seg.file, pos, size, nil)
 	if err != nil {
 		return 0, v.readFailed(err)

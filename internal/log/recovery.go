@@ -27,7 +27,7 @@ func Open(o Options) (*Log, error) {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	l := &Log{o: o, logDir: filepath.Dir(o.Dir), snapshotAt: -1, largestHeld: -1, heldFrom: -1, onFlushed: o.OnFlushed}
+	l := &Log{o: o, logDir: filepath.Dir(o.Dir), snapshotAt: -1, blockedSegment: -1, heldFrom: -1, onFlushed: o.OnFlushed}
 	l.SetConfig(o.Config)
 	l.cleanedTo.Store(o.CleanedTo)
 	l.lastFlush = o.Now()
@@ -107,13 +107,13 @@ func (d *loader) load() error {
 	if err := d.install(); err != nil {
 		return err
 	}
-	d.tellLost()
+	d.reportLoss()
 	return nil
 }
 
 // reportLoss emits EventRecovered if bytes were truncated or the log ends below a checkpoint. The latter is the only
 // evidence of a deleted or emptied segment file.
-func (d *loader) tellLost() {
+func (d *loader) reportLoss() {
 	l := d.l
 	e := Event{Kind: EventRecovered, From: l.leo, To: l.leo, Bytes: d.dropped}
 	if d.dropped > 0 {
@@ -157,7 +157,7 @@ func (d *loader) prepareDir() error {
 	}
 	var err error
 	l.names, err = sweep(l.o.FS, l.o.Dir)
-	l.wasCopy = slices.Contains(l.names, copyMark)
+	l.wasFuture = slices.Contains(l.names, futureMarker)
 	return err
 }
 
@@ -514,7 +514,7 @@ func (d *loader) recoverSegments() error {
 	l.producers, d.producersDone = p, true
 	expected, lastEpoch := int64(0), record.NoLeaderEpoch
 	for i := d.recoverFrom; i < len(d.segs); i++ {
-		cut, err := d.recoverSegment(i, &expected, &lastEpoch)
+		truncated, err := d.recoverSegment(i, &expected, &lastEpoch)
 		if err != nil {
 			return err
 		}
@@ -524,10 +524,10 @@ func (d *loader) recoverSegments() error {
 				return err
 			}
 		}
-		if cut == 0 && !d.holeAfter(i) {
+		if truncated == 0 && !d.holeAfter(i) {
 			continue
 		}
-		d.dropped += cut
+		d.dropped += truncated
 		return d.dropAfter(i)
 	}
 	return nil
@@ -567,7 +567,7 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 	s := &batchScanner{file: seg.file, end: size}
 	*expected = max(*expected, seg.base)
 	wall, interval := l.now().UnixMilli(), int64(l.config.Load().IndexIntervalBytes)
-	var since, told int64
+	var since, reported int64
 	for {
 		b, err := s.next()
 		if err == io.EOF || errors.Is(err, errTorn) {
@@ -612,12 +612,12 @@ func (d *loader) recoverSegment(i int, expected *int64, lastEpoch *int32) (int64
 			st.txns = append(st.txns, aborted)
 		}
 		*expected = b.NextOffset()
-		if s.pos-told >= scannedStep {
-			l.scanned(s.pos - told)
-			told = s.pos
+		if s.pos-reported >= scannedStep {
+			l.scanned(s.pos - reported)
+			reported = s.pos
 		}
 	}
-	l.scanned(size - told)
+	l.scanned(size - reported)
 	st.addTimeEntry(seg.base)
 	d.states[i] = st
 	d.lastMeta.offsetsWritten, d.lastMeta.timesWritten, d.lastMeta.txnsWritten = -1, -1, -1
@@ -761,7 +761,7 @@ func (d *loader) install() error {
 	}
 	if d.scanned > 0 {
 		if err := l.writeIndexes(true); err != nil {
-			l.indexTrouble(err)
+			l.reportIndexError(err)
 		}
 	}
 	l.dirChanges++

@@ -48,7 +48,7 @@ func TestRecoveryNeedsLittleMemory(t *testing.T) {
 }
 
 // Recovery periodically logs its percentage and an accurate time estimate. LoadProgress, used by /readyz, agrees.
-func TestRecoveryTellsItsProgress(t *testing.T) {
+func TestRecoveryReportsProgress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := newBroker(t, "/d").start()

@@ -397,7 +397,7 @@ func TestS058_interrupted_swap(t *testing.T) {
 }
 
 // A decreasing leader epoch fails the log instead of truncating it.
-func TestRecoveryRefusesFallingEpochs(t *testing.T) {
+func TestRecoveryRejectsDecreasingEpochs(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	if _, err := x.try(batch(1, 100, ts0), 5, AppendOptions{}); err != nil {
@@ -469,7 +469,7 @@ func TestDamageBelowTheRecoveryPoint(t *testing.T) {
 }
 
 // A log whose last segment is missing or empty opens, and reports the loss based on the checkpoints.
-func TestLostTailIsTold(t *testing.T) {
+func TestLostTailIsReported(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(x *tester){
 		"gone":  func(x *tester) { x.remove(logName(200)) },

@@ -97,7 +97,7 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 		return p, err
 	}
 	if !l.o.Clean && l.list == nil {
-		if err := l.recall(&p, segs, state, from); err != nil {
+		if err := l.restoreRecentBatches(&p, segs, state, from); err != nil {
 			return p, err
 		}
 	}
@@ -124,7 +124,7 @@ func (l *Log) replayProducers(segs []*segment, state func(int) *segmentState, up
 }
 
 // recentBatchBytes is how far restoreRecentBatches scans: five batches of the default max.message.bytes.
-const recallBytes = 5 << 20
+const recentBatchBytes = 5 << 20
 
 // collectBatches scans roughly the given number of bytes at the end of a segment, and adds known producers' batches
 // below offset at to before.
@@ -151,7 +151,7 @@ func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata
 			return err
 		}
 		if known := p.ByID[b.ProducerID()]; b.HasProducerID() && !b.IsControl() && known != nil && known.Epoch == b.ProducerEpoch() {
-			before[known.Id] = append(before[known.Id], producer.BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(),
+			before[known.ID] = append(before[known.ID], producer.BatchMetadata{FirstSequence: b.BaseSequence(), LastSequence: b.LastSequence(),
 				OffsetDelta: b.LastOffsetDelta(), LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
 		}
 		pos += int64(b.Length())
@@ -160,7 +160,7 @@ func collectBatches(p *producer.Table, before map[int64][]producer.BatchMetadata
 
 // restoreRecentBatches reloads the batches preceding the snapshot at offset at. A snapshot stores only each producer's
 // last batch, but after a crash a producer may retry five, which can span a segment roll.
-func (l *Log) recall(p *producer.Table, segs []*segment, state func(int) *segmentState, at int64) error {
+func (l *Log) restoreRecentBatches(p *producer.Table, segs []*segment, state func(int) *segmentState, at int64) error {
 	i := len(segs) - 1
 	for i >= 0 && segs[i].base >= at {
 		i--
@@ -168,13 +168,13 @@ func (l *Log) recall(p *producer.Table, segs []*segment, state func(int) *segmen
 	if i < 0 || len(p.ByID) == 0 || segs[i].base < l.logStartForLoad() || state(i).end < at {
 		return nil
 	}
-	first, left := i, int64(recallBytes)
+	first, left := i, int64(recentBatchBytes)
 	for first > 0 && state(first).size < left && segs[first-1].base >= l.logStartForLoad() {
 		left -= state(first).size
 		first--
 	}
 	before := map[int64][]producer.BatchMetadata{}
-	for k := first; k <= i; k, left = k+1, recallBytes {
+	for k := first; k <= i; k, left = k+1, recentBatchBytes {
 		if err := collectBatches(p, before, segs[k], state(k), left, at); err != nil {
 			return err
 		}

@@ -35,8 +35,8 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 	l.logStart = offset
 	l.hw = max(l.hw, offset)
 	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), offset))
-	if cut := l.epochs.TruncateFromStart(offset); !cut.Equal(l.epochs) {
-		l.epochs, l.epochsStale = cut, true
+	if truncated := l.epochs.TruncateFromStart(offset); !truncated.Equal(l.epochs) {
+		l.epochs, l.epochsStale = truncated, true
 	}
 	l.publish()
 	l.event(Event{Kind: EventLogStartMoved, From: from, To: offset, Cause: reason})
@@ -80,7 +80,7 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	}
 	nowMs := now.UnixMilli()
 	m, err := l.retainWhile("retention.ms", func(i int) bool {
-		largest := l.largestTimestamp(i)
+		largest := l.retentionTimestamp(i)
 		if largest-nowMs > c.TimestampAfterMaxMs {
 			l.heldByFuture(l.list.segs[i].base, largest)
 		}
@@ -97,7 +97,7 @@ func (l *Log) stateOf(i int) *segmentState {
 }
 
 // retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none.
-func (l *Log) largestTimestamp(i int) int64 {
+func (l *Log) retentionTimestamp(i int) int64 {
 	if t := l.stateOf(i).largest.timestamp; t >= 0 {
 		return t
 	}
@@ -109,10 +109,10 @@ func (l *Log) largestTimestamp(i int) int64 {
 }
 
 func (l *Log) heldByFuture(base, largest int64) {
-	if l.largestHeld == base {
+	if l.blockedSegment == base {
 		return
 	}
-	l.largestHeld = base
+	l.blockedSegment = base
 	l.event(Event{Kind: EventHeldByFuture, From: base, To: l.leo,
 		Cause: "max timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
 }
@@ -180,7 +180,7 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool) error {
 	}
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for _, s := range order {
-		s.hold()
+		s.pin()
 		for _, name := range [...]string{logName(s.base), indexName(s.base), timeName(s.base), txnName(s.base), snapshotName(s.base)} {
 			if err := l.retireFile(name, due); err != nil {
 				return err

@@ -256,7 +256,7 @@ func TestPositionsStayInOrder(t *testing.T) {
 
 // TestB088_retention_uses_record_timestamps: a record from the year 3000 blocks retention and is reported.
 // LogAppendTime topics ignore client timestamps, and records without one use the file's modification time.
-func TestB088_retention_by_what_a_record_says(t *testing.T) {
+func TestB088_retention_uses_record_timestamps(t *testing.T) {
 	t.Parallel()
 	far := time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
 	for _, c := range []struct {
@@ -294,7 +294,7 @@ func TestB088_retention_by_what_a_record_says(t *testing.T) {
 }
 
 // If the disk is too full to roll, retention deletes the sealed segments first and the active one later.
-func TestRetentionMakesRoomOnAFullDisk(t *testing.T) {
+func TestRetentionFreesSpaceOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 100, RetentionMs: 1000})
 	fault := vfs.NewFault(x.mem)

@@ -87,7 +87,7 @@ func (st *segmentState) addTimeEntry(base int64) {
 
 // truncate returns the state truncated to byte position pos and end offset end. Appending to the result does not affect
 // st.
-func (st segmentState) cut(base, pos, end int64) segmentState {
+func (st segmentState) truncate(base, pos, end int64) segmentState {
 	n := 0
 	for n < len(st.offsets.Entries) && int64(st.offsets.Entries[n].Position) < pos {
 		n++
@@ -108,7 +108,7 @@ func (st segmentState) cut(base, pos, end int64) segmentState {
 }
 
 // scanMaxTimestamp returns the max timestamp in the first st.size bytes, scanning from the last time index entry.
-func largestOf(f vfs.File, base int64, st *segmentState) (timestampOffset, error) {
+func scanMaxTimestamp(f vfs.File, base int64, st *segmentState) (timestampOffset, error) {
 	largest := timestampOffset{record.NoTimestamp, base}
 	from := int64(0)
 	if n := len(st.times.Entries); n > 0 {
@@ -197,7 +197,7 @@ func writeIndexTail(fsys vfs.FS, path string, entrySize int, written *int, count
 }
 
 // reportIndexError emits an event for a failed index write. This is not fatal: Open rebuilds bad indexes.
-func (l *Log) indexTrouble(err error) {
+func (l *Log) reportIndexError(err error) {
 	base := l.list.last().base
 	l.event(Event{Kind: EventRebuilt, From: base, To: l.leo, Cause: "index of segment " + logName(base) + " not written: " + err.Error()})
 }
@@ -213,7 +213,7 @@ func (l *Log) seal() (segmentState, error) {
 		l.activeMeta.allocated = false
 	}
 	if err := l.writeIndexes(true); err != nil {
-		l.indexTrouble(err)
+		l.reportIndexError(err)
 		for _, name := range [...]string{indexName(seg.base), timeName(seg.base), txnName(seg.base)} {
 			// A missing index is rebuilt at the next start; a half-written one might not be noticed.
 			_ = removeIfExists(l.o.FS, l.path(name))

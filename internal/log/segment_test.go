@@ -9,7 +9,7 @@ import (
 
 // A large sealed segment's indexes are file-backed. Lookups work, also after reopening, and truncating into the segment
 // loads them again.
-func TestLargeIndexesLiveInTheirFiles(t *testing.T) {
+func TestLargeIndexesAreFileBacked(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 1}).open()
 	const n = 2 * inMemoryIndexEntries
@@ -97,7 +97,7 @@ func TestOldViewKeepsItsIndexFiles(t *testing.T) {
 
 // Flushes succeed concurrently with appends, truncations and retention. The recovery point never exceeds the log end
 // offset.
-func TestFlushBesideTheWriter(t *testing.T) {
+func TestFlushConcurrentWithWrites(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 600, RetentionBytes: 2000, RetentionMs: -1}).open()
 	done := make(chan struct{})

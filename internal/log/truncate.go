@@ -28,8 +28,8 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 	case offset >= l.leo && mutantEpochsNotCut:
 		return nil
 	case offset >= l.leo:
-		if cut := l.epochs.TruncateFromEnd(l.leo); !cut.Equal(l.epochs) {
-			l.epochs, l.epochsStale = cut, true
+		if truncated := l.epochs.TruncateFromEnd(l.leo); !truncated.Equal(l.epochs) {
+			l.epochs, l.epochsStale = truncated, true
 			l.publish()
 		}
 		return nil
@@ -37,7 +37,7 @@ func (l *Log) TruncateTo(offset int64, reason string) error {
 		return l.startAt(offset, reason)
 	}
 	from, bytes := l.leo, l.sealedSize+l.active.size
-	if err := l.cutAt(offset); err != nil {
+	if err := l.truncateAt(offset); err != nil {
 		return l.offlineUnlessTyped("truncate", err)
 	}
 	l.event(Event{Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size, Cause: reason})
@@ -57,7 +57,7 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 	return l.offline(op, err)
 }
 
-func (l *Log) cutAt(offset int64) error {
+func (l *Log) truncateAt(offset int64) error {
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
 	st := l.active
@@ -67,12 +67,12 @@ func (l *Log) cutAt(offset int64) error {
 			return err
 		}
 	}
-	pos, end, err := findCut(seg, &st, offset)
+	pos, end, err := findTruncationPoint(seg, &st, offset)
 	if err != nil {
 		return err
 	}
-	st = st.cut(seg.base, pos, end)
-	if st.largest, err = largestOf(seg.file, seg.base, &st); err != nil {
+	st = st.truncate(seg.base, pos, end)
+	if st.largest, err = scanMaxTimestamp(seg.file, seg.base, &st); err != nil {
 		return err
 	}
 	first, err := firstTimestamp(seg.file, st.size)
@@ -92,11 +92,11 @@ func (l *Log) cutAt(offset int64) error {
 	if err := l.replaceTail(kept, seg, st, first); err != nil {
 		return err
 	}
-	return l.afterCut()
+	return l.afterTruncation()
 }
 
 // findTruncationPoint returns the position of the first batch that reaches offset, and the resulting log end offset.
-func findCut(seg *segment, st *segmentState, offset int64) (pos, end int64, err error) {
+func findTruncationPoint(seg *segment, st *segmentState, offset int64) (pos, end int64, err error) {
 	if offset >= st.end {
 		return st.size, st.end, nil
 	}
@@ -154,8 +154,8 @@ func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first 
 	if err := copyFile(l.o.FS, tail.file, st.size, tmp); err != nil {
 		return err
 	}
-	holdFile(seg.file)
-	holdFile(tail.file)
+	pinFile(seg.file)
+	pinFile(tail.file)
 	if err := l.o.FS.Rename(tmp, path); err != nil {
 		return err
 	}
@@ -223,7 +223,7 @@ func copyFile(fsys vfs.FS, f vfs.File, size int64, path string) error {
 }
 
 // afterTruncation rewinds the recovery point, producer state, snapshots and indexes to the new log end offset.
-func (l *Log) afterCut() error {
+func (l *Log) afterTruncation() error {
 	if err := l.removeSnapshotsAbove(l.leo); err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (l *Log) afterCut() error {
 		l.positionsUnsaved = true
 	}
 	if err := l.writeIndexes(true); err != nil {
-		l.indexTrouble(err)
+		l.reportIndexError(err)
 	}
 	l.publish()
 	return ifNotFull(l.savePositionsDue())

@@ -194,7 +194,7 @@ func TestTruncateAnywhere(t *testing.T) {
 }
 
 // A full truncation on a full disk does not take the directory offline.
-func TestStartingOverOnAFullDisk(t *testing.T) {
+func TestFullTruncationOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	fault := vfs.NewFault(x.mem)
@@ -276,7 +276,7 @@ func TestTruncateAtTheEdges(t *testing.T) {
 }
 
 // After truncating at an indexed batch and appending again, the index is still increasing and passes verification.
-func TestIndexRisesAfterACut(t *testing.T) {
+func TestIndexIsValidAfterTruncation(t *testing.T) {
 	t.Parallel()
 	for cut := range int64(12) {
 		x := newTester(t, Config{IndexIntervalBytes: 1}).open()

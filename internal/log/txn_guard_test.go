@@ -69,7 +69,7 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 
 // TestT023_marker_of_previous_transaction: in transaction.version 2, a late marker of the previous transaction has the
 // new transaction's epoch and keeps its guard.
-func TestT023_marker_of_the_transaction_before(t *testing.T) {
+func TestT023_marker_of_previous_transaction(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	first := idempotent(1, 0, 0, 2, true)
@@ -154,7 +154,7 @@ func TestVerificationOff(t *testing.T) {
 }
 
 // Unused guards expire with producers, and their number is bounded.
-func TestGuardsAreForgotten(t *testing.T) {
+func TestGuardsExpire(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{ProducerExpirationMs: 1000}).open()
 	b := idempotent(1, 0, 0, 1, true)

@@ -155,7 +155,7 @@ func checkTransactions(t *rapid.T, x *tester) (hw int64) {
 }
 
 // Truncating an abort marker reopens its transaction, which can then commit.
-func TestCutTakesAnAbortBack(t *testing.T) {
+func TestTruncationUndoesAnAbort(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	x.append(idempotent(1, 0, 0, 2, true))

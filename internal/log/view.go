@@ -195,13 +195,13 @@ func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 }
 
 // pin keeps the segment's files open for existing readers before the files are renamed.
-func (s *segment) hold() {
-	holdFile(s.file)
+func (s *segment) pin() {
+	pinFile(s.file)
 	if f := s.sealed.offsets.File; f != nil {
-		holdFile(f)
+		pinFile(f)
 	}
 	if f := s.sealed.times.File; f != nil {
-		holdFile(f)
+		pinFile(f)
 	}
 }
 

@@ -191,7 +191,7 @@ func TestReplayPartitionRules(t *testing.T) {
 }
 
 // Records that are inconsistent with the state return an error with their offset.
-func TestReplayRefusals(t *testing.T) {
+func TestReplayErrors(t *testing.T) {
 	t.Parallel()
 	for _, rec := range []Record{
 		&UnregisterBrokerRecord{BrokerID: 1, BrokerEpoch: 6},
@@ -219,7 +219,7 @@ func TestReplayRefusals(t *testing.T) {
 }
 
 // An open metadata transaction is hidden from the stable image. An abort discards its changes but advances the offset.
-func TestM042_transactions_are_shown_whole(t *testing.T) {
+func TestM042_transactions_are_atomic(t *testing.T) {
 	t.Parallel()
 	base := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
 	open := replayAll(t, base, 1, []Record{&BeginTransactionRecord{}, &TopicRecord{Name: "a", TopicID: tid}})
@@ -407,7 +407,7 @@ func TestUnsupportedFeatures(t *testing.T) {
 }
 
 // An image does not retain its predecessors, which would leak memory with every no-op record.
-func TestImagesDoNotKeepThoseBefore(t *testing.T) {
+func TestImagesDoNotRetainPredecessors(t *testing.T) {
 	gone := make(chan struct{})
 	img := func() *Image {
 		first := NewDelta(EmptyImage()).Apply(1, 1)

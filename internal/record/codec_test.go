@@ -214,7 +214,7 @@ func TestS016_lz4_flavours(t *testing.T) {
 }
 
 // B-133: frames written by the LZ4 library with its own block sizes and checksums are accepted.
-func TestB133_lz4_of_others(t *testing.T) {
+func TestB133_third_party_lz4(t *testing.T) {
 	t.Parallel()
 	for _, size := range []lz4.BlockSize{lz4.Block64Kb, lz4.Block256Kb, lz4.Block1Mb, lz4.Block4Mb} {
 		for _, sums := range []bool{false, true} {

@@ -17,25 +17,25 @@ const (
 	largeTotal = 32 << 20
 )
 
-var largeTurns = semaphore.NewWeighted(largeTotal)
+var largeMemory = semaphore.NewWeighted(largeTotal)
 
 // memoryPermit is a decompressor's share of largeMemory. The zero value holds nothing.
-type largeTurn struct{ held int64 }
+type memoryPermit struct{ held int64 }
 
 // acquire blocks until size bytes may be allocated. It releases the current share first, to avoid deadlock.
-func (t *largeTurn) take(size uint64) {
+func (t *memoryPermit) acquire(size uint64) {
 	if size <= largeOutput || size <= uint64(t.held) {
 		return
 	}
 	t.release()
 	n := int64(min(size, largeTotal))
-	_ = largeTurns.Acquire(context.Background(), n) // fails only when its context ends
+	_ = largeMemory.Acquire(context.Background(), n) // fails only when its context ends
 	t.held = n
 }
 
-func (t *largeTurn) release() {
+func (t *memoryPermit) release() {
 	if t.held > 0 {
-		largeTurns.Release(t.held)
+		largeMemory.Release(t.held)
 		t.held = 0
 	}
 }

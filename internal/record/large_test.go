@@ -10,7 +10,7 @@ import (
 
 // Large decompressions wait for the memory semaphore and release it fully; small ones bypass it. Not parallel: the
 // semaphore is process-wide.
-func TestLargeBatchesTakeTurns(t *testing.T) {
+func TestLargeBatchesWaitForMemory(t *testing.T) {
 	opts := topic()
 	opts.MaxMessageBytes = 8 << 20
 	content := append(appendVarint(nil, 20<<20), 0, 0, 0, 1)
@@ -25,16 +25,16 @@ func TestLargeBatchesTakeTurns(t *testing.T) {
 		Zstd:   withPayload(t, Zstd, 1, enc.EncodeAll(content, nil)),
 	} {
 		small := bomb(t, codec, 1<<10, 1<<10)
-		var others largeTurn
-		others.take(largeTotal - 1)
+		var others memoryPermit
+		others.acquire(largeTotal - 1)
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
 			wantCode(t, codec.String()+" large", large, opts, 87)
 		}()
 		// TryAcquire succeeds until a waiter is queued.
-		for largeTurns.TryAcquire(1) {
-			largeTurns.Release(1)
+		for largeMemory.TryAcquire(1) {
+			largeMemory.Release(1)
 			select {
 			case <-done:
 				t.Fatalf("%v: a large batch did not wait for its turn", codec)
@@ -45,9 +45,9 @@ func TestLargeBatchesTakeTurns(t *testing.T) {
 		wantCode(t, codec.String()+" small", small, opts, 87)
 		others.release()
 		<-done
-		if !largeTurns.TryAcquire(largeTotal) {
+		if !largeMemory.TryAcquire(largeTotal) {
 			t.Fatalf("%v: a batch kept its turn", codec)
 		}
-		largeTurns.Release(largeTotal)
+		largeMemory.Release(largeTotal)
 	}
 }

@@ -22,7 +22,7 @@ const (
 	lz4FlagBlockChecksum   = 0x10
 	lz4FlagContentSize     = 0x08
 	lz4FlagContentChecksum = 0x04
-	lz4FlagsRefused        = 0x03 // reserved, dictionary id
+	lz4FlagsRejected       = 0x03 // reserved, dictionary id
 	lz4VersionMask         = 0xc0
 	lz4Version1            = 0x40
 
@@ -74,7 +74,7 @@ func (r *lz4Reader) header() error {
 	if flags&lz4FlagIndependent == 0 {
 		return errors.New("lz4: linked blocks")
 	}
-	if flags&lz4FlagsRefused != 0 || block&0x8f != 0 || block < 0x40 {
+	if flags&lz4FlagsRejected != 0 || block&0x8f != 0 || block < 0x40 {
 		return fmt.Errorf("lz4: flags %02x %02x", flags, block)
 	}
 	hc := r.in[4+len(descriptor)]
@@ -117,14 +117,14 @@ func (r *lz4Reader) next() ([]byte, error) {
 	}
 	// Blocks do not store their decompressed size, and some clients declare a 4 MiB maximum for tiny batches. Start
 	// with a small buffer and grow it on failure.
-	most := min(r.block, size*lz4MaxRatio+64)
-	for room := max(size*lz4UsualRatio, lz4WrittenBlockSize); ; room *= 4 {
-		r.buf = grow(r.buf, min(room, most))
+	limit := min(r.block, size*lz4MaxRatio+64)
+	for capacity := max(size*lz4UsualRatio, lz4WrittenBlockSize); ; capacity *= 4 {
+		r.buf = grow(r.buf, min(capacity, limit))
 		n, err := lz4.UncompressBlock(block, r.buf)
 		if err == nil && n >= 0 && n <= len(r.buf) {
 			return r.buf[:n], nil
 		}
-		if len(r.buf) >= most {
+		if len(r.buf) >= limit {
 			return nil, errLZ4Corrupt
 		}
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 // The fast and slow record parsers agree on valid, truncated, corrupt and random input.
-func TestQuickAgreesWithCareful(t *testing.T) {
+func TestFastPathAgreesWithSlowPath(t *testing.T) {
 	t.Parallel()
 	bytesOf := func(max int) *rapid.Generator[[]byte] { return rapid.SliceOfN(rapid.Byte(), 0, max) }
 	check := func(t *rapid.T) {

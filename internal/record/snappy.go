@@ -29,7 +29,7 @@ type snappyReader struct {
 	done   bool // the raw block has been decoded
 	max    int64
 	buf    []byte
-	turn   largeTurn
+	permit memoryPermit
 }
 
 var snappyReaders = sync.Pool{New: func() any { return new(snappyReader) }}
@@ -90,7 +90,7 @@ func (r *snappyReader) decode(block []byte) ([]byte, error) {
 	if int64(size) > r.max {
 		return nil, errTooMuchData
 	}
-	r.turn.take(uint64(size))
+	r.permit.acquire(uint64(size))
 	r.buf = grow(r.buf, size)
 	return snappy.Decode(r.buf, block)
 }
@@ -99,7 +99,7 @@ func (r *snappyReader) release() {
 	if cap(r.buf) > maxPooledBlock {
 		r.buf = nil
 	}
-	r.turn.release()
+	r.permit.release()
 	*r = snappyReader{buf: r.buf}
 	snappyReaders.Put(r)
 }

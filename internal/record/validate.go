@@ -195,13 +195,13 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 		ts := base + head.timestampDelta
 		switch {
 		case nullKey && opts.Compact:
-			w.refuse(i, messageNoKey, false)
+			w.reject(i, messageNoKey, false)
 		case stamped:
 			if !stampedOK {
-				w.refuse(i, stampedMessage, true)
+				w.reject(i, stampedMessage, true)
 			}
 		case opts.TimestampType == CreateTime && !opts.timestampOK(ts):
-			w.refuse(i, messageTimestamp, true)
+			w.reject(i, messageTimestamp, true)
 		}
 		if ts > info.MaxTimestamp {
 			info.MaxTimestamp, info.OffsetDeltaOfMaxTimestamp = ts, i
@@ -213,7 +213,7 @@ func (w *walker) validate(b Batch, opts *ValidateOptions) (Info, error) {
 	if opts.TimestampType == LogAppendTime {
 		info.MaxTimestamp, info.OffsetDeltaOfMaxTimestamp = opts.Now, 0
 	}
-	return info, w.refusal()
+	return info, w.rejection()
 }
 
 // timestampOK reports whether a CreateTime timestamp is absent or within the topic's limits.
@@ -224,7 +224,7 @@ func (o *ValidateOptions) timestampOK(ts int64) bool {
 	return ts >= 0 && o.Now-ts <= o.BeforeMaxMs && ts-o.Now <= o.AfterMaxMs
 }
 
-func (w *walker) refuse(index int32, message string, time bool) {
+func (w *walker) reject(index int32, message string, time bool) {
 	w.badTime = w.badTime || time
 	if len(w.errors) < MaxRecordErrors {
 		w.errors = append(w.errors, RecordError{Index: index, Message: message})
@@ -232,7 +232,7 @@ func (w *walker) refuse(index int32, message string, time bool) {
 }
 
 // rejection returns the error for the rejected records, or nil if there are none.
-func (w *walker) refusal() error {
+func (w *walker) rejection() error {
 	if len(w.errors) == 0 {
 		return nil
 	}

@@ -238,7 +238,7 @@ func TestS004_one_batch_from_zero(t *testing.T) {
 }
 
 // S-005: a batch truncated by one byte, null records and empty records are invalid.
-func TestS005_cut_null_empty(t *testing.T) {
+func TestS005_truncated_null_empty(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	wantCode(t, "cut", a[:82], topic(), 87)
@@ -588,7 +588,7 @@ func TestOrderOfChecks(t *testing.T) {
 }
 
 // A rejected batch is not modified.
-func TestRefusedBatchUnchanged(t *testing.T) {
+func TestRejectedBatchUnchanged(t *testing.T) {
 	t.Parallel()
 	opts := topic()
 	opts.Compact = true

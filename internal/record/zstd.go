@@ -130,13 +130,13 @@ func littleEndian(b []byte) (v uint64) {
 
 // zstdReader decodes frame by frame.
 type zstdReader struct {
-	dec   *zstd.Decoder
-	in    []byte // unread frames
-	frame patchedReader
-	open  bool // dec is inside a frame
-	large bool // dec is too large to pool
-	turn  largeTurn
-	err   error
+	dec    *zstd.Decoder
+	in     []byte // unread frames
+	frame  patchedReader
+	open   bool // dec is inside a frame
+	large  bool // dec is too large to pool
+	permit memoryPermit
+	err    error
 }
 
 var zstdReaders = sync.Pool{New: func() any {
@@ -210,7 +210,7 @@ func (r *zstdReader) next() error {
 		}
 	}
 	r.large = r.large || f.window > zstdMaxPooledWindow
-	r.turn.take(f.window)
+	r.permit.acquire(f.window)
 	r.in = r.in[f.size:]
 	r.open = true
 	return r.dec.Reset(&r.frame)
@@ -220,10 +220,10 @@ func (r *zstdReader) release() {
 	r.in, r.frame = nil, patchedReader{}
 	if r.large || r.dec.Reset(nil) != nil {
 		r.dec.Close()
-		r.turn.release()
+		r.permit.release()
 		return
 	}
-	r.turn.release()
+	r.permit.release()
 	zstdReaders.Put(r)
 }
 

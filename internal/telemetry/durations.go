@@ -43,7 +43,7 @@ func (d *Durations) Count() (n uint64) {
 func (d *Durations) Sum() time.Duration { return time.Duration(d.nanos.Load()) }
 
 // cumulative returns the cumulative counts by upper bound in seconds, and the total count.
-func (d *Durations) upTo() (buckets map[float64]uint64, all uint64) {
+func (d *Durations) cumulative() (buckets map[float64]uint64, all uint64) {
 	buckets = make(map[float64]uint64, len(bounds))
 	for i := range d.buckets {
 		all += d.buckets[i].Load()

@@ -26,7 +26,7 @@ func (s Sink) Value(m Metric, value float64, labels ...string) {
 
 // Durations emits a histogram.
 func (s Sink) Durations(m Metric, d *Durations, labels ...string) {
-	buckets, all := d.upTo()
+	buckets, all := d.cumulative()
 	desc, values := describe(m, labels)
 	s.put(prometheus.NewConstHistogram(desc, all, d.Sum().Seconds(), buckets, values...))
 }

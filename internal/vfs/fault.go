@@ -306,10 +306,10 @@ func (f *Fault) Usage(dir string) (total, usable int64, err error) {
 		return 0, 0, err
 	}
 	f.mu.Lock()
-	said, ok := f.usage[dir]
+	override, ok := f.usage[dir]
 	f.mu.Unlock()
 	if ok {
-		return said[0], said[1], nil
+		return override[0], override[1], nil
 	}
 	return f.inner.Usage(dir)
 }

@@ -113,7 +113,7 @@ func (r *fieldReader) end(what string) error {
 
 // reuseSlice returns an empty slice with capacity for n elements, reusing s if possible. Old elements are not cleared,
 // so that their nested slices can be reused too.
-func room[T any](s []T, n int) []T {
+func reuseSlice[T any](s []T, n int) []T {
 	if cap(s) >= n {
 		return s[:0]
 	}

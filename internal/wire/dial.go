@@ -83,11 +83,11 @@ type Conn struct {
 }
 
 type call struct {
-	id     int32
-	key    int16
-	flex   bool
-	room   *[]byte     // RequestInto's buffer, or nil
-	answer chan []byte // receives the response body; closed on failure
+	id       int32
+	key      int16
+	flex     bool
+	recvBuf  *[]byte     // RequestInto's buffer, or nil
+	response chan []byte // receives the response body; closed on failure
 }
 
 // Dial connects and negotiates API versions. ctx bounds only these steps, not the life of the connection.
@@ -189,17 +189,17 @@ func (c *Conn) RequestVersion(ctx context.Context, req kmsg.Request, version int
 
 // RequestInto is like Request, but reads the response into *recvBuf, replacing it if it is too small. Byte fields of
 // the response alias the buffer. After an error, do not reuse the buffer until Close has returned.
-func (c *Conn) RequestInto(ctx context.Context, req kmsg.Request, room *[]byte) (kmsg.Response, error) {
-	return c.request(ctx, req, -1, room)
+func (c *Conn) RequestInto(ctx context.Context, req kmsg.Request, recvBuf *[]byte) (kmsg.Response, error) {
+	return c.request(ctx, req, -1, recvBuf)
 }
 
-func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, room *[]byte) (kmsg.Response, error) {
+func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, recvBuf *[]byte) (kmsg.Response, error) {
 	version, err := c.pick(req, want)
 	if err != nil {
 		return nil, err
 	}
 	req.SetVersion(version)
-	body, err := c.roundTrip(ctx, req, room)
+	body, err := c.roundTrip(ctx, req, recvBuf)
 	if err != nil {
 		return nil, err
 	}
@@ -236,13 +236,13 @@ func (c *Conn) pick(req kmsg.Request, want int16) (int16, error) {
 }
 
 // roundTrip sends req at its current version and returns the response body.
-func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, room *[]byte) ([]byte, error) {
-	call := &call{key: req.Key(), flex: req.IsFlexible(), room: room, answer: make(chan []byte, 1)}
+func (c *Conn) roundTrip(ctx context.Context, req kmsg.Request, recvBuf *[]byte) ([]byte, error) {
+	call := &call{key: req.Key(), flex: req.IsFlexible(), recvBuf: recvBuf, response: make(chan []byte, 1)}
 	if err := c.send(ctx, call, req); err != nil {
 		return nil, err
 	}
 	select {
-	case body, ok := <-call.answer:
+	case body, ok := <-call.response:
 		if !ok {
 			return nil, c.failure()
 		}
@@ -316,22 +316,22 @@ func (c *Conn) nextFrame(r *bufio.Reader) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	room := new([]byte)
+	recvBuf := new([]byte)
 	c.mu.Lock()
-	if len(c.waiting) > 0 && c.waiting[0].room != nil {
-		room = c.waiting[0].room
+	if len(c.waiting) > 0 && c.waiting[0].recvBuf != nil {
+		recvBuf = c.waiting[0].recvBuf
 	}
 	c.mu.Unlock()
-	if size := int(int32(binary.BigEndian.Uint32(head))); size >= 4 && size <= min(cap(*room), c.opts.MaxFrame) {
+	if size := int(int32(binary.BigEndian.Uint32(head))); size >= 4 && size <= min(cap(*recvBuf), c.opts.MaxFrame) {
 		_, _ = r.Discard(FrameSizeBytes) // cannot fail after Peek
-		_, err := io.ReadFull(r, (*room)[:size])
-		return (*room)[:size], err
+		_, err := io.ReadFull(r, (*recvBuf)[:size])
+		return (*recvBuf)[:size], err
 	}
 	frame, err := ReadFrame(r, c.opts.MaxFrame)
 	if err != nil {
 		return nil, err
 	}
-	*room = frame.B
+	*recvBuf = frame.B
 	return frame.B, nil
 }
 
@@ -351,7 +351,7 @@ func (c *Conn) deliver(frame []byte) error {
 	}
 	c.waiting[0] = nil
 	c.waiting = c.waiting[1:]
-	call.answer <- body
+	call.response <- body
 	return nil
 }
 
@@ -364,7 +364,7 @@ func (c *Conn) fail(err error) error {
 	}
 	c.err = fmt.Errorf("connection to %s: %w", c.conn.RemoteAddr(), err)
 	for _, call := range c.waiting {
-		close(call.answer)
+		close(call.response)
 	}
 	c.waiting = nil
 	close(c.dead)

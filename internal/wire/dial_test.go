@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // peer returns a dialer for a scripted server. handle is called for each request and returns the bytes to send, or nil
 // for none.
-func peer(t *testing.T, answer func(h RequestHeader, body []byte) []byte) DialFunc {
+func peer(t *testing.T, handle func(h RequestHeader, body []byte) []byte) DialFunc {
 	t.Helper()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -37,7 +37,7 @@ func peer(t *testing.T, answer func(h RequestHeader, body []byte) []byte) DialFu
 				if err != nil {
 					return
 				}
-				if out := answer(h, body); out != nil {
+				if out := handle(h, body); out != nil {
 					if _, err := theirs.Write(out); err != nil {
 						return
 					}
@@ -148,7 +148,7 @@ func TestConnPipelines(t *testing.T) {
 }
 
 // A canceled request does not affect the connection. Its late response is discarded.
-func TestConnOutlivesALateAnswer(t *testing.T) {
+func TestConnSurvivesALateResponse(t *testing.T) {
 	t.Parallel()
 	held := make(chan struct{})
 	n := int32(0)
@@ -179,9 +179,9 @@ func TestConnOutlivesALateAnswer(t *testing.T) {
 }
 
 // A malformed response fails pending requests and closes the connection.
-func TestConnEndsOnNonsense(t *testing.T) {
+func TestConnClosesOnMalformedResponse(t *testing.T) {
 	t.Parallel()
-	for name, answer := range map[string]func(h RequestHeader) []byte{
+	for name, handle := range map[string]func(h RequestHeader) []byte{
 		"other correlation id": func(h RequestHeader) []byte {
 			h.CorrelationID++
 			return respond(h, kmsg.NewPtrMetadataResponse())
@@ -200,7 +200,7 @@ func TestConnEndsOnNonsense(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte { return answer(h) })), "peer", DialOptions{})
+			c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte { return handle(h) })), "peer", DialOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -232,7 +232,7 @@ func TestConnClose(t *testing.T) {
 }
 
 // If the peer stops reading, a request fails at its deadline and the partial write closes the connection.
-func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
+func TestConnClosesOnWriteTimeout(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
 	heartbeat := kmsg.NewApiVersionsResponseApiKey()
@@ -280,7 +280,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 }
 
 // RequestInto reuses and grows the caller's buffer. Other requests do not touch it.
-func TestRequestIntoReusesRoom(t *testing.T) {
+func TestRequestIntoReusesBuffer(t *testing.T) {
 	t.Parallel()
 	ids := make(chan string, 1)
 	c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte {
@@ -290,18 +290,18 @@ func TestRequestIntoReusesRoom(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	ask := func(id string, room *[]byte) {
+	ask := func(id string, recvBuf *[]byte) {
 		t.Helper()
 		ids <- id
-		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), room); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
+		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), recvBuf); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 	}
-	var room []byte
-	ask("small", &room)
-	ask(strings.Repeat("large", 1000), &room)
-	grown := room
-	ask("again", &room)
+	var recvBuf []byte
+	ask("small", &recvBuf)
+	ask(strings.Repeat("large", 1000), &recvBuf)
+	grown := recvBuf
+	ask("again", &recvBuf)
 	ask("other", nil)
 	if !strings.Contains(string(grown), "again") {
 		t.Errorf("the room holds %q", grown[:30])

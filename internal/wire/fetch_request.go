@@ -30,7 +30,7 @@ func DecodeFetch(req *kmsg.FetchRequest, version int16, body []byte, names *Name
 		req.SessionEpoch = r.Int32()
 	}
 	n := r.count(3)
-	topics = room(topics, n)
+	topics = reuseSlice(topics, n)
 	for range n {
 		topics = topics[:len(topics)+1]
 		decodeFetchTopic(&r, &topics[len(topics)-1], version, names)
@@ -41,7 +41,7 @@ func DecodeFetch(req *kmsg.FetchRequest, version int16, body []byte, names *Name
 	req.Topics = topics
 	if version >= 7 {
 		n := r.count(3)
-		forgotten = room(forgotten, n)
+		forgotten = reuseSlice(forgotten, n)
 		for range n {
 			forgotten = forgotten[:len(forgotten)+1]
 			decodeForgotten(&r, &forgotten[len(forgotten)-1], version, names)
@@ -84,7 +84,7 @@ func decodeFetchTopic(r *fieldReader, t *kmsg.FetchRequestTopic, version int16, 
 		t.Topic = names.intern(r.str())
 	}
 	n := r.count(16)
-	partitions = room(partitions, n)
+	partitions = reuseSlice(partitions, n)
 	for range n {
 		p := kmsg.FetchRequestTopicPartition{
 			Partition:          r.Int32(),
@@ -132,7 +132,7 @@ func decodeForgotten(r *fieldReader, t *kmsg.FetchRequestForgottenTopic, version
 		t.Topic = names.intern(r.str())
 	}
 	n := r.count(4)
-	partitions = room(partitions, n)
+	partitions = reuseSlice(partitions, n)
 	for range n {
 		partitions = append(partitions, r.Int32())
 	}

@@ -180,11 +180,11 @@ type fetchWriter struct {
 	version  int16
 	flexible bool
 	inline   int
-	cuts     []cut
+	splices  []splice
 	err      error
 }
 
-type cut struct {
+type splice struct {
 	at int // buffer offset at which the range is inserted
 	r  FileRange
 }
@@ -228,7 +228,7 @@ func (w *fetchWriter) records(dst []byte, p *FetchResponsePartition) []byte {
 	}
 	dst = w.arrayLen(dst, r.Length)
 	if r.Length >= SendfileThreshold || w.inline+r.Length > maxInline {
-		w.cuts = append(w.cuts, cut{at: len(dst), r: r})
+		w.splices = append(w.splices, splice{at: len(dst), r: r})
 		return dst
 	}
 	w.inline += r.Length
@@ -327,9 +327,9 @@ func (w *fetchWriter) noTags(dst []byte) []byte {
 // finish writes the frame size and splits the buffer around the file ranges.
 func (w *fetchWriter) finish() Segments {
 	b := w.buf.B
-	s := Segments{Total: len(b), head: w.buf, List: make([]Segment, 0, 2*len(w.cuts)+1)}
+	s := Segments{Total: len(b), head: w.buf, List: make([]Segment, 0, 2*len(w.splices)+1)}
 	from := 0
-	for _, c := range w.cuts {
+	for _, c := range w.splices {
 		s.List = append(s.List, Segment{Bytes: b[from:c.at:c.at]}, Segment{Range: c.r})
 		s.Total += c.r.Length
 		from = c.at

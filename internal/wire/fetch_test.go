@@ -135,7 +135,7 @@ func TestDecodeFetchAgreesWithKmsg(t *testing.T) {
 }
 
 // An array count larger than the input is not allocated, so decoding stays within the request's memory budget.
-func TestDecodeFetchMakesNoMoreThanItsBytesHold(t *testing.T) {
+func TestDecodeFetchBoundsAllocation(t *testing.T) {
 	head := append(make([]byte, 25), 0, 0, 0x80, 0) // v7 fields, then a topic count of 32768
 	body := append(head, make([]byte, 40000)...)
 	var before, after runtime.MemStats

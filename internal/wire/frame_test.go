@@ -15,7 +15,7 @@ import (
 
 // A frame size of 2 GiB, a negative size or one below a request header is rejected from the prefix alone. The limit
 // itself is accepted.
-func TestFrameSizeIsRefusedBeforeAnythingIsMade(t *testing.T) {
+func TestFrameSizeIsRejectedBeforeAllocation(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		size int64
@@ -63,7 +63,7 @@ func TestReadBodyWhole(t *testing.T) {
 }
 
 // Every request header written by kmsg decodes correctly, including tagged fields.
-func TestRequestHeaderComesBack(t *testing.T) {
+func TestRequestHeaderRoundTrip(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		api := rapid.SampledFrom(apis).Draw(t, "api")

@@ -42,7 +42,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 	if spare -= n; spare < 0 {
 		return malformed("Produce topic count exceeds the request size or the limit")
 	}
-	topics = room(topics, n)
+	topics = reuseSlice(topics, n)
 	for range n {
 		topics = topics[:len(topics)+1]
 		t := &topics[len(topics)-1]
@@ -57,7 +57,7 @@ func DecodeProduce(req *kmsg.ProduceRequest, version int16, body []byte, names *
 		if spare -= n; spare < 0 {
 			return malformed("Produce partition count exceeds the request size or the limit")
 		}
-		partitions = room(partitions, n)
+		partitions = reuseSlice(partitions, n)
 		for range n {
 			p := kmsg.ProduceRequestTopicPartition{Partition: r.Int32()}
 			p.Records = r.nullableBytes()

@@ -97,7 +97,7 @@ func within(part, whole []byte) bool {
 }
 
 // A request truncated at any point is malformed. Trailing bytes are ignored.
-func TestDecodeProduceCutAnywhere(t *testing.T) {
+func TestDecodeProduceTruncatedAnywhere(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		version := rapid.Int16Range(3, 13).Draw(t, "version")
@@ -147,7 +147,7 @@ func FuzzDecodeProduce(f *testing.F) {
 }
 
 // A request with more topics or partitions than it could hold batches for is rejected before allocation.
-func TestDecodeProduceRefusesEmptyFloods(t *testing.T) {
+func TestDecodeProduceRejectsEmptyFloods(t *testing.T) {
 	t.Parallel()
 	many := kmsg.ProduceRequestTopic{Topic: "t", Partitions: make([]kmsg.ProduceRequestTopicPartition, 50_000)}
 	for name, topics := range map[string][]kmsg.ProduceRequestTopic{"partitions": {many}, "topics": make([]kmsg.ProduceRequestTopic, 50_000)} {

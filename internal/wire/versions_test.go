@@ -39,7 +39,7 @@ func TestTableAgreesWithKmsg(t *testing.T) {
 }
 
 // Produce is advertised from v0 but rejected below v3.
-func TestProduceBelowThreeIsRefused(t *testing.T) {
+func TestProduceBelowThreeIsRejected(t *testing.T) {
 	t.Parallel()
 	a, _ := Lookup(KeyProduce)
 	if a.Min != 0 || a.Supports(2) || !a.Supports(3) || !a.Supports(13) || a.Supports(14) {

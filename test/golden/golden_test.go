@@ -56,7 +56,7 @@ const goldenGroup = "billing"
 // observe reads everything from a running node.
 func observe(t *testing.T, n *node, topics ...string) state {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	admin := kadm.NewClient(n.client(t))
 	s := state{Topics: map[string]topicState{}}
@@ -206,7 +206,7 @@ func TestWrite(t *testing.T) {
 		t.Fatalf("%s is there: a version's directory is never written again", target)
 	}
 	dir := filepath.Join(t.TempDir(), "data")
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
 	defer cancel()
 	snapshots := "metadata.log.max.record.bytes.between.snapshots=1"
 

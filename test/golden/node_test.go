@@ -11,7 +11,7 @@ import (
 )
 
 // timeout bounds every operation on a node.
-const patience = 30 * time.Second
+const timeout = 30 * time.Second
 
 // node is a running Stele node.
 type node struct {
@@ -29,7 +29,7 @@ func start(t *testing.T, dir string, set ...string) *node {
 	t.Cleanup(n.Kill)
 	err := n.Start(dir, append(defaults, set...)...)
 	if err == nil {
-		n.addr, err = n.WaitReady(patience)
+		n.addr, err = n.WaitReady(timeout)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func start(t *testing.T, dir string, set ...string) *node {
 // stop shuts the node down cleanly.
 func (n *node) stop(t *testing.T) {
 	t.Helper()
-	if err := n.Stop(patience); err != nil {
+	if err := n.Stop(timeout); err != nil {
 		t.Fatalf("stopping stele: %v\n%s", err, n.Log())
 	}
 }

@@ -191,13 +191,13 @@ func pretty(v any) string {
 }
 
 // rejected checks that startup fails with one line containing all the words, and leaves dir unchanged.
-func refused(t *testing.T, dir string, words ...string) {
+func rejected(t *testing.T, dir string, words ...string) {
 	t.Helper()
-	refusedAs(t, "broker,controller", dir, words...)
+	rejectedAs(t, "broker,controller", dir, words...)
 }
 
 // rejectedAs is like rejected, with the given process.roles.
-func refusedAs(t *testing.T, roles, dir string, words ...string) {
+func rejectedAs(t *testing.T, roles, dir string, words ...string) {
 	t.Helper()
 	before := listing(t, dir)
 	binary := harness.MustBinary(t)
@@ -248,7 +248,7 @@ func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 
 // Takeover reports all blockers together: members of unsupported group types and missing partition directories. It also
 // rejects a missing metadata log.
-func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
+func TestTakeoverRejectsUnsupportedState(t *testing.T) {
 	t.Parallel()
 	dir, _ := kafkaDir(t)
 	log := filepath.Join(dir, "__consumer_offsets-0", "00000000000000000000.log")
@@ -280,8 +280,8 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "codecs-1")); err != nil {
 		t.Fatal(err)
 	}
-	refusedAs(t, "broker", dir, "share group sharers has 1 members")
-	refused(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members", "partition codecs-1 has no directory")
+	rejectedAs(t, "broker", dir, "share group sharers has 1 members")
+	rejected(t, dir, "share group sharers has 1 members", "streams group streamers has 1 members", "partition codecs-1 has no directory")
 	if out, _ := exec.Command(harness.MustBinary(t), "serve", "--data-dir", dir, "--set", "http.listen=").CombinedOutput(); strings.Contains(string(out), "group left") {
 		t.Errorf("a member that left is in the way:\n%s", out)
 	}
@@ -291,7 +291,7 @@ func TestTakeoverRefusesWhatIsInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	refused(t, dir, "the metadata log is empty, but there are partitions")
+	rejected(t, dir, "the metadata log is empty, but there are partitions")
 }
 
 // listing returns the content of every file, by path.
@@ -315,7 +315,7 @@ func listing(t *testing.T, dir string) map[string]string {
 
 // Compaction of internal topics keeps the latest record of each key, including record types that this version does not
 // interpret.
-func TestTakeoverKeepsThroughCompaction(t *testing.T) {
+func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 	t.Parallel()
 	dir, _ := kafkaDir(t)
 	newest := func(topic string) map[string]string {
@@ -362,7 +362,7 @@ func TestTakeoverKeepsThroughCompaction(t *testing.T) {
 	cleaned := regexp.MustCompile(`__consumer_offsets 0 (\d+)`)
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
-	for deadline := time.After(patience); ; {
+	for deadline := time.After(timeout); ; {
 		offsets := kadm.Offsets{}
 		offsets.AddOffset("codecs", 1, 3, 0)
 		if err := admin.CommitAllOffsets(t.Context(), "another", offsets); err != nil {
@@ -424,6 +424,6 @@ func TestTakeoverRejectsATieredTopicForEveryRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, roles := range []string{"broker", "controller", "broker,controller"} {
-		refusedAs(t, roles, dir, "topic codecs keeps records in remote storage")
+		rejectedAs(t, roles, dir, "topic codecs keeps records in remote storage")
 	}
 }

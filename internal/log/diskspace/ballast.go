@@ -13,15 +13,15 @@ const BallastName = ".stele-reserve"
 
 const (
 	// MaxBallast is the maximum size of the reserve file in bytes.
-	MostBallast = 1 << 20
+	MaxBallast = 1 << 20
 	// BallastSlice is the number of bytes released at a time.
 	BallastSlice = 128 << 10
 )
 
 // ensureBallast writes the reserve file if there is space above the reserve. The caller holds r.mu.
-func (r *Monitor) tendBallast() {
-	size := min(MostBallast, r.ladder.limits.Reserve)
-	if r.ballast || !r.known || size <= 0 || r.usable < r.ladder.limits.Reserve+2*size {
+func (r *Monitor) ensureBallast() {
+	size := min(MaxBallast, r.policy.limits.Reserve)
+	if r.ballast || !r.known || size <= 0 || r.usable < r.policy.limits.Reserve+2*size {
 		return
 	}
 	r.ballast = true // also on failure, to avoid retrying every second

@@ -11,7 +11,7 @@ import (
 
 // sampleInterval is the minimum time between free-space samples triggered by writes. In between, usage is estimated
 // from admitted bytes. Far from the limits, only Refresh samples.
-const lookInterval = 20 * time.Millisecond
+const sampleInterval = 20 * time.Millisecond
 
 // Monitor samples the free space of one log directory and admits writes. It is safe for concurrent use. A nil Monitor
 // admits everything.
@@ -20,20 +20,20 @@ type Monitor struct {
 	path string
 
 	// slack is the number of bytes that the lock-free fast path may still admit.
-	slack             atomic.Int64
-	refused, throttle atomic.Int64 // rejected writes; total throttle time in nanoseconds
+	slack              atomic.Int64
+	rejected, throttle atomic.Int64 // rejected writes; total throttle time in nanoseconds
 
-	mu      sync.Mutex
-	limits  Limits
-	ladder  policy
-	pacer   pacer
-	looked  time.Time
-	known   bool // the last sample succeeded
-	total   int64
-	usable  int64 // free bytes at the last sample
-	granted int64 // initial value of slack
-	written int64 // bytes admitted beyond granted
-	ballast bool  // the reserve file has been written
+	mu        sync.Mutex
+	limits    Limits
+	policy    policy
+	pacer     pacer
+	sampledAt time.Time
+	known     bool // the last sample succeeded
+	total     int64
+	usable    int64 // free bytes at the last sample
+	granted   int64 // initial value of slack
+	written   int64 // bytes admitted beyond granted
+	ballast   bool  // the reserve file has been written
 }
 
 // NewMonitor returns a monitor for the volume that contains path.
@@ -54,22 +54,22 @@ func (r *Monitor) Admit(n int, now func() time.Time) (time.Duration, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	at := now()
-	if at.Sub(r.looked) >= lookInterval {
-		r.look(at)
+	if at.Sub(r.sampledAt) >= sampleInterval {
+		r.sample(at)
 	}
 	if !r.known {
 		return 0, nil
 	}
 	free := r.free()
-	if r.ladder.settle(free) {
+	if r.policy.settle(free) {
 		r.grant(free)
 	}
-	if r.ladder.refuses(int64(n), free) {
-		r.refused.Add(1)
-		return 0, &FullError{Usable: max(0, free), Reserve: r.ladder.limits.Reserve}
+	if r.policy.rejects(int64(n), free) {
+		r.rejected.Add(1)
+		return 0, &FullError{Usable: max(0, free), Reserve: r.policy.limits.Reserve}
 	}
 	r.written += int64(n)
-	rate, slowed := r.ladder.rate(free)
+	rate, slowed := r.policy.rate(free)
 	if !slowed {
 		return 0, nil
 	}
@@ -86,15 +86,15 @@ func (r *Monitor) free() int64 {
 // grant resets the fast path's allowance. The caller holds mu.
 func (r *Monitor) grant(free int64) {
 	r.usable, r.written = free, 0
-	r.granted = r.ladder.slack(free)
+	r.granted = r.policy.slack(free)
 	r.slack.Store(r.granted)
 }
 
 // sample reads the volume's free space and reports whether the level changed. The caller holds mu.
-func (r *Monitor) look(at time.Time) (changed bool) {
-	r.looked = at
+func (r *Monitor) sample(at time.Time) (changed bool) {
+	r.sampledAt = at
 	if r.limits == (Limits{}) {
-		r.ladder.level, r.known = Plenty, false
+		r.policy.level, r.known = Plenty, false
 		r.slack.Store(math.MaxInt64)
 		return false
 	}
@@ -106,7 +106,7 @@ func (r *Monitor) look(at time.Time) (changed bool) {
 		return false
 	}
 	r.known, r.total = true, total
-	changed = r.ladder.observe(at, r.limits, total, usable)
+	changed = r.policy.observe(at, r.limits, total, usable)
 	r.grant(usable)
 	return changed
 }
@@ -134,10 +134,10 @@ type Status struct {
 func (r *Monitor) Describe() (Status, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	d := Status{Path: r.path, Level: r.ladder.level, Total: r.total, Usable: max(0, r.free()), Limits: r.ladder.limits,
-		Refused: r.refused.Load(), Throttled: time.Duration(r.throttle.Load())}
-	d.BytesPerSecond, d.HasRate = r.ladder.pace()
-	d.TimeLeft, d.HasTimeLeft = r.ladder.timeLeft()
+	d := Status{Path: r.path, Level: r.policy.level, Total: r.total, Usable: max(0, r.free()), Limits: r.policy.limits,
+		Refused: r.rejected.Load(), Throttled: time.Duration(r.throttle.Load())}
+	d.BytesPerSecond, d.HasRate = r.policy.fillRate()
+	d.TimeLeft, d.HasTimeLeft = r.policy.timeLeft()
 	return d, r.known
 }
 
@@ -146,7 +146,7 @@ func (r *Monitor) SetLimits(limits Limits) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.limits != limits {
-		r.limits, r.looked = limits, time.Time{}
+		r.limits, r.sampledAt = limits, time.Time{}
 		r.slack.Store(0)
 	}
 }
@@ -155,7 +155,7 @@ func (r *Monitor) SetLimits(limits Limits) {
 func (r *Monitor) Refresh(now time.Time) Level {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.look(now)
-	r.tendBallast()
-	return r.ladder.level
+	r.sample(now)
+	r.ensureBallast()
+	return r.policy.level
 }

@@ -35,18 +35,18 @@ type Limits struct {
 }
 
 const (
-	mostReserve = 256 << 20
-	mostSoft    = 2 << 30
+	maxReserve = 256 << 20
+	maxSoft    = 2 << 30
 )
 
 // resolve fills in the defaults for a volume of total bytes: a reserve of 1% (at most 256 MiB) and a soft limit of 5%
 // (at most 2 GiB). An enabled soft limit is never below the reserve.
-func (l Limits) on(total int64) Limits {
+func (l Limits) resolve(total int64) Limits {
 	if l.Reserve < 0 {
-		l.Reserve = min(total/100, mostReserve)
+		l.Reserve = min(total/100, maxReserve)
 	}
 	if l.Soft < 0 {
-		l.Soft = min(total/20, mostSoft)
+		l.Soft = min(total/20, maxSoft)
 	}
 	if l.Soft > 0 {
 		l.Soft = max(l.Soft, l.Reserve)
@@ -66,11 +66,11 @@ const (
 
 	// throttleHorizon sets the throttled rate: the space above the reserve divided by this time. The rate therefore
 	// decays as the disk fills.
-	slowingTime = time.Minute
+	throttleHorizon = time.Minute
 	// minRate is the lowest throttled rate in bytes per second.
-	slowestRate = 16 << 10
+	minRate = 16 << 10
 	// maxThrottle caps the delay of one request.
-	longestThrottle = 5 * time.Second
+	maxThrottle = 5 * time.Second
 )
 
 // policy is a pure state machine that derives the Level from free-space samples.
@@ -79,19 +79,19 @@ type policy struct {
 	level  Level
 	// wanted is the largest write rejected at the Reserve level. The level is kept until that write would fit.
 	wanted int64
-	past   []roomSample // at least forecastStep apart, oldest first
-	newest roomSample
+	past   []spaceSample // at least forecastStep apart, oldest first
+	newest spaceSample
 }
 
-type roomSample struct {
+type spaceSample struct {
 	at   time.Time
 	free int64
 }
 
 // observe records a sample and reports whether the level changed. Sample times must not decrease.
 func (l *policy) observe(at time.Time, limits Limits, total, free int64) (changed bool) {
-	l.limits = limits.on(total)
-	l.newest = roomSample{at, free}
+	l.limits = limits.resolve(total)
+	l.newest = spaceSample{at, free}
 	if n := len(l.past); n == 0 || at.Sub(l.past[n-1].at) >= forecastStep {
 		if n == forecastSteps {
 			l.past = append(l.past[:0], l.past[1:]...)
@@ -132,7 +132,7 @@ func (l *policy) settle(free int64) (changed bool) {
 }
 
 // rejects reports whether a write of n bytes must be rejected, and if so enters the Reserve level.
-func (l *policy) refuses(n, free int64) bool {
+func (l *policy) rejects(n, free int64) bool {
 	if l.limits.Reserve <= 0 || l.level != Reserve && free-n >= l.limits.Reserve {
 		return false
 	}
@@ -142,7 +142,7 @@ func (l *policy) refuses(n, free int64) bool {
 
 // fillRate returns the bytes consumed per second over the sample window, negative if space was freed. It returns false
 // while the window is too short.
-func (l *policy) pace() (perSecond float64, ok bool) {
+func (l *policy) fillRate() (perSecond float64, ok bool) {
 	if len(l.past) == 0 {
 		return 0, false
 	}
@@ -156,11 +156,11 @@ func (l *policy) pace() (perSecond float64, ok bool) {
 // timeLeft forecasts the time until the reserve is reached. It returns false if the volume is not filling or the
 // forecast exceeds forecastReach.
 func (l *policy) timeLeft() (left time.Duration, ok bool) {
-	pace, ok := l.pace()
-	if !ok || pace <= 0 {
+	fillRate, ok := l.fillRate()
+	if !ok || fillRate <= 0 {
 		return 0, false
 	}
-	seconds := float64(max(0, l.newest.free-l.limits.Reserve)) / pace
+	seconds := float64(max(0, l.newest.free-l.limits.Reserve)) / fillRate
 	if seconds > forecastReach*l.newest.at.Sub(l.past[0].at).Seconds() {
 		return 0, false
 	}
@@ -172,11 +172,11 @@ func (l *policy) rate(free int64) (perSecond float64, ok bool) {
 	if l.level < SoftLimit {
 		return 0, false
 	}
-	return max(float64(free-l.limits.Reserve)/slowingTime.Seconds(), slowestRate), true
+	return max(float64(free-l.limits.Reserve)/throttleHorizon.Seconds(), minRate), true
 }
 
 // minSlack is the smallest fast path allowance in bytes, unless a limit is closer.
-const leastSlack = 1 << 20
+const minSlack = 1 << 20
 
 // slack returns the bytes that may be written before the next sample. It is half the distance to the next limit, to
 // allow for indexes, snapshots and block rounding.
@@ -185,7 +185,7 @@ func (l *policy) slack(free int64) int64 {
 		return 0
 	}
 	above := max(0, free-max(l.limits.Soft, l.limits.Reserve))
-	return max(above/2, min(above, leastSlack))
+	return max(above/2, min(above, minSlack))
 }
 
 // pacer limits the combined rate of all writers. The zero value is ready.
@@ -194,7 +194,7 @@ type pacer struct{ bucket quota.Bucket }
 // took accounts for n bytes and returns the writer's delay. It allows a burst of one second.
 func (p *pacer) took(n int64, perSecond float64, now time.Time) time.Duration {
 	p.bucket.Refill(now, perSecond, perSecond)
-	p.bucket.TakeUpTo(float64(n), perSecond*longestThrottle.Seconds())
+	p.bucket.TakeUpTo(float64(n), perSecond*maxThrottle.Seconds())
 	return p.bucket.Delay()
 }
 

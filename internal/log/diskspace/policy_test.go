@@ -9,7 +9,7 @@ import (
 )
 
 // Default limits are 1% and 5% of the volume, capped on large volumes. Explicit limits are used as given.
-func TestRoomLimitsFitTheVolume(t *testing.T) {
+func TestDefaultLimitsScaleWithTheVolume(t *testing.T) {
 	t.Parallel()
 	const mib, tib = 1 << 20, 1 << 40
 	for _, c := range []struct {
@@ -25,7 +25,7 @@ func TestRoomLimitsFitTheVolume(t *testing.T) {
 		{Limits{100, 7}, 64 * mib, 100, 7},
 		{Limits{-1, -1}, 0, 0, 0},
 	} {
-		if got := c.given.on(c.total); got.Soft != c.soft || got.Reserve != c.reserve {
+		if got := c.given.resolve(c.total); got.Soft != c.soft || got.Reserve != c.reserve {
 			t.Errorf("%+v on %d: %+v, want soft %d, reserve %d", c.given, c.total, got, c.soft, c.reserve)
 		}
 	}
@@ -33,7 +33,7 @@ func TestRoomLimitsFitTheVolume(t *testing.T) {
 
 // TestE072_disk_space_levels: a filling volume passes through the warning, soft limit and reserve levels with the
 // expected forecast, and leaves each with hysteresis when space is freed.
-func TestE072_levels_of_the_ladder(t *testing.T) {
+func TestE072_disk_space_levels(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		seconds int // time since the previous step
@@ -77,7 +77,7 @@ func TestE072_levels_of_the_ladder(t *testing.T) {
 }
 
 // Zero limits never raise the level, and old samples leave the forecast window.
-func TestLadderForgets(t *testing.T) {
+func TestPolicyDropsOldSamples(t *testing.T) {
 	t.Parallel()
 	var l policy
 	now := time.UnixMilli(1_700_000_000_000)
@@ -94,8 +94,8 @@ func TestLadderForgets(t *testing.T) {
 		now = now.Add(forecastStep)
 		l.observe(now, Limits{}, 1<<41, free)
 	}
-	if pace, ok := l.pace(); !ok || pace != 0 || l.level != Plenty {
-		t.Errorf("after it stopped: %v %v %v", pace, ok, l.level)
+	if fillRate, ok := l.fillRate(); !ok || fillRate != 0 || l.level != Plenty {
+		t.Errorf("after it stopped: %v %v %v", fillRate, ok, l.level)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestPacerHoldsTheRate(t *testing.T) {
 	last := math.Inf(1)
 	for free := int64(1 << 30); free > 0; free /= 2 {
 		rate, ok := l.rate(free)
-		if !ok || rate > last || rate < slowestRate {
+		if !ok || rate > last || rate < minRate {
 			t.Errorf("%d free: %v, %v", free, rate, ok)
 		}
 		last = rate
@@ -116,13 +116,13 @@ func TestPacerHoldsTheRate(t *testing.T) {
 		t.Error("slowed above the soft limit")
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		rate := rapid.Float64Range(slowestRate, 1e9).Draw(t, "rate")
+		rate := rapid.Float64Range(minRate, 1e9).Draw(t, "rate")
 		var p pacer
 		now, start, total := time.UnixMilli(1_700_000_000_000), time.UnixMilli(1_700_000_000_000), float64(0)
 		for range 100 {
 			n := rapid.Int64Range(1, int64(3*rate)).Draw(t, "bytes")
 			wait := p.took(n, rate, now)
-			if wait < 0 || wait > longestThrottle {
+			if wait < 0 || wait > maxThrottle {
 				t.Fatalf("wait of %v", wait)
 			}
 			total += float64(n)

@@ -34,7 +34,7 @@ func FormatSnapshot(p *Table) []byte {
 		if m, ok := st.LastBatch(); ok {
 			last = m
 		}
-		b = be.AppendUint64(b, uint64(st.Id))
+		b = be.AppendUint64(b, uint64(st.ID))
 		b = be.AppendUint16(b, uint16(st.Epoch))
 		b = be.AppendUint32(b, uint32(last.LastSequence))
 		b = be.AppendUint64(b, uint64(last.LastOffset))
@@ -68,12 +68,12 @@ func ParseSnapshot(data []byte) (Table, error) {
 		p.ByID = make(map[int64]*State, count)
 	}
 	for d := data[snapshotHeaderSize:]; len(d) > 0; d = d[snapshotEntrySize:] {
-		st := &State{Id: int64(be.Uint64(d)), Epoch: int16(be.Uint16(d[8:])), LastTimestamp: int64(be.Uint64(d[26:])),
+		st := &State{ID: int64(be.Uint64(d)), Epoch: int16(be.Uint16(d[8:])), LastTimestamp: int64(be.Uint64(d[26:])),
 			CoordinatorEpoch: int32(be.Uint32(d[34:])), TxnFirstOffset: int64(be.Uint64(d[38:]))}
 		m := BatchMetadata{LastSequence: int32(be.Uint32(d[10:])), LastOffset: int64(be.Uint64(d[14:])),
 			OffsetDelta: int32(be.Uint32(d[22:])), Timestamp: st.LastTimestamp}
-		if st.Id < 0 || p.ByID[st.Id] != nil || m.OffsetDelta < 0 || m.LastOffset < -1 || st.TxnFirstOffset < -1 {
-			return Table{}, fmt.Errorf("invalid snapshot entry for producer %d", st.Id)
+		if st.ID < 0 || p.ByID[st.ID] != nil || m.OffsetDelta < 0 || m.LastOffset < -1 || st.TxnFirstOffset < -1 {
+			return Table{}, fmt.Errorf("invalid snapshot entry for producer %d", st.ID)
 		}
 		if m.LastOffset >= 0 {
 			if m.FirstSequence = m.LastSequence; m.LastSequence >= 0 {
@@ -82,9 +82,9 @@ func ParseSnapshot(data []byte) (Table, error) {
 			st.Remember(m)
 		}
 		st.LastSeen = st.LastTimestamp
-		p.ByID[st.Id] = st
+		p.ByID[st.ID] = st
 		if st.TxnFirstOffset >= 0 {
-			p.addOpen(openTxn{st.Id, st.TxnFirstOffset})
+			p.addOpen(openTxn{st.ID, st.TxnFirstOffset})
 		}
 	}
 	return p, nil

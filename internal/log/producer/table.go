@@ -24,7 +24,7 @@ func (m BatchMetadata) BaseOffset() int64 { return m.LastOffset - int64(m.Offset
 
 // State is the state of one producer in one partition.
 type State struct {
-	Id               int64
+	ID               int64
 	Epoch            int16
 	CoordinatorEpoch int32 // -1: no marker seen
 	LastTimestamp    int64 // max timestamp of the last batch; stored in snapshots
@@ -173,7 +173,7 @@ func (p *State) checkSequence(e int16, first, last int32) error {
 		expected = record.IncrementSequence(m.LastSequence, 1)
 	}
 	if first != expected {
-		return &OutOfOrderSequenceError{p.Id, e, expected, first, last}
+		return &OutOfOrderSequenceError{p.ID, e, expected, first, last}
 	}
 	return nil
 }
@@ -201,7 +201,7 @@ func (p *Table) state(id int64, e int16) *State {
 		if p.ByID == nil {
 			p.ByID = map[int64]*State{}
 		}
-		st = &State{Id: id, Epoch: e, CoordinatorEpoch: -1, TxnFirstOffset: -1, LastTimestamp: record.NoTimestamp}
+		st = &State{ID: id, Epoch: e, CoordinatorEpoch: -1, TxnFirstOffset: -1, LastTimestamp: record.NoTimestamp}
 		p.ByID[id] = st
 	}
 	return st
@@ -230,7 +230,7 @@ func (p *Table) Appended(b record.Batch, wallMs int64) (aborted index.TxnEntry, 
 		LastOffset: b.LastOffset(), Timestamp: b.MaxTimestamp()})
 	if b.IsTransactional() && st.TxnFirstOffset < 0 {
 		st.TxnFirstOffset = b.BaseOffset()
-		p.addOpen(openTxn{st.Id, st.TxnFirstOffset})
+		p.addOpen(openTxn{st.ID, st.TxnFirstOffset})
 	}
 	return index.TxnEntry{}, false
 }
@@ -249,7 +249,7 @@ func (p *Table) ended(m record.EndTxnMarker, offset, timestamp, wallMs int64) (a
 	}
 	st.TxnFirstOffset = -1
 	p.removeOpen(first)
-	p.unreplicated = append(p.unreplicated, closedTxn{st.Id, first, offset})
+	p.unreplicated = append(p.unreplicated, closedTxn{st.ID, first, offset})
 	if m.Commit {
 		return index.TxnEntry{}, false
 	}
@@ -257,7 +257,7 @@ func (p *Table) ended(m record.EndTxnMarker, offset, timestamp, wallMs int64) (a
 	if len(p.Open) > 0 {
 		stable = p.Open[0].First
 	}
-	return index.TxnEntry{ProducerID: st.Id, FirstOffset: first, LastOffset: offset, LastStableOffset: stable}, true
+	return index.TxnEntry{ProducerID: st.ID, FirstOffset: first, LastOffset: offset, LastStableOffset: stable}, true
 }
 
 func (p *Table) addOpen(t openTxn) {

@@ -33,13 +33,13 @@ func smallWorkload(w *world) error {
 				return err
 			}
 			if w.watchful {
-				if err := w.look(); err != nil {
+				if err := w.checkAll(); err != nil {
 					return err
 				}
 			}
 		}
 		w.drain()
-		return w.look()
+		return w.checkAll()
 	}
 	up := func(loss vfs.Loss) func() error {
 		return func() error {
@@ -130,7 +130,7 @@ func changes(k vfs.OpKind) bool {
 }
 
 // needsSpace reports whether the operation fails on a full disk.
-func needsRoom(k vfs.OpKind) bool { return k == vfs.OpWrite || k == vfs.OpCreate || k == vfs.OpMkdir }
+func needsSpace(k vfs.OpKind) bool { return k == vfs.OpWrite || k == vfs.OpCreate || k == vfs.OpMkdir }
 
 // Every possible failure, and a crash, is injected at each file operation of a workload. Open logs behave as if the
 // failed call never happened, and reopened logs hold all acknowledged records exactly once (A10, P1, P2, P6, P7, P8).
@@ -213,7 +213,7 @@ func failAt(n int, o vfs.Operation, name string, failure *vfs.Failure) error {
 			return nil
 		case at-1 == n:
 			return failure
-		case !lasting || failure.Err == syscall.ENOSPC && !needsRoom(now.Kind):
+		case !lasting || failure.Err == syscall.ENOSPC && !needsSpace(now.Kind):
 			return nil
 		}
 		return &vfs.Failure{Err: failure.Err}

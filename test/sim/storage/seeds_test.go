@@ -44,7 +44,7 @@ func TestStorageSim(t *testing.T) {
 	began, pool, counts := time.Now(), newPool(), newHistogram()
 	for seed := first; seed < first+runs; seed++ {
 		pool.run(func() error {
-			k := newLife(seed, 0)
+			k := newSimulation(seed, 0)
 			if err := k.run(50, 400); err != nil {
 				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestStorageSim -count=1", seed, err, seed)
 			}
@@ -64,7 +64,7 @@ func TestStorageSim(t *testing.T) {
 }
 
 // crashTargets are the classes of operation to crash in.
-var aims = []string{"roll", "checkpoint", "cleaner swap", "rename", "epoch checkpoint", "truncation", "append", "flush", "deletion", "anything"}
+var crashTargets = []string{"roll", "checkpoint", "cleaner swap", "rename", "epoch checkpoint", "truncation", "append", "flush", "deletion", "anything"}
 
 // After power loss, each log is a prefix of its former content, and with flush.messages=1 no acknowledged record is
 // lost. Each run crashes a dozen times at rotating targets; a quarter are process kills and a quarter reorder directory
@@ -75,9 +75,9 @@ func TestPowerLoss(t *testing.T) {
 	began, pool, counts := time.Now(), newPool(), newHistogram()
 	for seed := first; seed < first+lives; seed++ {
 		pool.run(func() error {
-			k := newLife(seed, []int64{1, 1<<63 - 1}[seed%2])
+			k := newSimulation(seed, []int64{1, 1<<63 - 1}[seed%2])
 			k.loss = []vfs.Loss{vfs.LoseSome, vfs.LoseUnsynced, vfs.LoseAny, vfs.LoseNothing}[seed/2%4]
-			if err := k.die(12); err != nil {
+			if err := k.crashRepeatedly(12); err != nil {
 				return fmt.Errorf("seed %d: %w\nagain: SEED=%d go test ./test/sim/storage -run TestPowerLoss -count=1", seed, err, seed)
 			}
 			counts.merge(k.counts)
@@ -93,21 +93,21 @@ func TestPowerLoss(t *testing.T) {
 }
 
 // crashRepeatedly runs until the given number of crashes, each at a different target.
-func (k *life) die(times int) error {
+func (k *simulation) crashRepeatedly(times int) error {
 	if err := k.boot(vfs.LoseNothing, false); err != nil {
 		return err
 	}
 	for n := range times {
-		aim := aims[(n+k.rng.IntN(3))%len(aims)]
+		crashTarget := crashTargets[(n+k.rng.IntN(3))%len(crashTargets)]
 		for range 20 + k.rng.IntN(30) {
 			if err := k.step(); err != nil {
 				return err
 			}
 		}
-		k.aim, k.aimAt = aim, k.rng.IntN(4)
+		k.crashTarget, k.crashAt = crashTarget, k.rng.IntN(4)
 		for tries := 0; k.struck == nil; tries++ {
 			if tries == 300 {
-				k.aim = "anything" // the target operation no longer occurs in this run
+				k.crashTarget = "anything" // the target operation no longer occurs in this run
 			}
 			if err := k.step(); err != nil {
 				return fmt.Errorf("before death %d: %w", n, err)
@@ -117,7 +117,7 @@ func (k *life) die(times int) error {
 			}
 		}
 		at := k.struck.at
-		k.takeOver()
+		k.resumeFromCrash()
 		if err := k.boot(k.loss, false); err != nil {
 			return fmt.Errorf("death %d, before %v: %w", n, at, err)
 		}

@@ -208,7 +208,7 @@ func (w *world) settle(loss vfs.Loss) error {
 }
 
 // checkAll checks every usable log against the model.
-func (w *world) look() error {
+func (w *world) checkAll() error {
 	if w.dirs == nil {
 		return nil
 	}
@@ -299,7 +299,7 @@ func (w *world) build(n int, key func(int) string, null bool, prod *record.Produ
 	}
 	for i := range n {
 		w.token++
-		r := owedRecord{token: fmt.Sprint(w.token), key: key(i), null: null}
+		r := modelRecord{token: fmt.Sprint(w.token), key: key(i), null: null}
 		var value []byte
 		if !null {
 			value = bytes.Repeat([]byte{byte('a' + w.token%26)}, 20+w.token%20)
@@ -316,7 +316,7 @@ func (w *world) build(n int, key func(int) string, null bool, prod *record.Produ
 }
 
 // assignOffsets sets the entry's offsets and epoch.
-func (e *entry) place(base int64, epoch int32, n int) {
+func (e *entry) assignOffsets(base int64, epoch int32, n int) {
 	e.base, e.last, e.epoch = base, base+int64(n)-1, epoch
 	for i := range e.records {
 		e.records[i].offset = base + int64(i)
@@ -334,7 +334,7 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 		}
 		return nil
 	}
-	e.place(p.end, p.epoch, n)
+	e.assignOffsets(p.end, p.epoch, n)
 	p.entries = append(p.entries, e)
 	info, err := l.AppendAsLeader(b, p.epoch, o)
 	mine := &p.entries[len(p.entries)-1]
@@ -421,7 +421,7 @@ func (w *world) replicate(p *part, batches int) error {
 		if i > 0 && w.rng.IntN(4) == 0 {
 			p.epoch++
 		}
-		e.place(end, p.epoch, n)
+		e.assignOffsets(end, p.epoch, n)
 		b.SetBaseOffset(e.base)
 		b.SetPartitionLeaderEpoch(e.epoch)
 		data = append(data, b...)
@@ -661,7 +661,7 @@ func examine(mem *vfs.Mem, parts []*part, loss vfs.Loss, now time.Time) error {
 			}
 		}
 	}
-	if err := w.look(); err != nil {
+	if err := w.checkAll(); err != nil {
 		return fmt.Errorf("after one more append: %w", err)
 	}
 	w.stop()
@@ -683,7 +683,7 @@ func examine(mem *vfs.Mem, parts []*part, loss vfs.Loss, now time.Time) error {
 	if up, err := w.start(); !up {
 		return fmt.Errorf("the node does not start after a clean stop: %v", err)
 	}
-	return w.look()
+	return w.checkAll()
 }
 
 // retry resends a producer's last batch and expects a duplicate (P11).

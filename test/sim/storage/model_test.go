@@ -41,7 +41,7 @@ type entry struct {
 	crc        uint32
 	// acked is set if the batch was acknowledged or seen after a restart. Other batches may be missing.
 	acked   bool
-	records []owedRecord
+	records []modelRecord
 
 	pid    int64 // -1 none
 	seq    int32
@@ -51,7 +51,7 @@ type entry struct {
 }
 
 // modelRecord is an expected record, identified by a unique token.
-type owedRecord struct {
+type modelRecord struct {
 	offset int64
 	token  string
 	key    string
@@ -286,7 +286,7 @@ func (p *part) checkReaders(v *log.View, f *found, there []entry) error {
 			}
 		}
 	}
-	var want []owedRecord
+	var want []modelRecord
 	for _, e := range there {
 		if e.marker || outcome[e.last] {
 			continue
@@ -307,13 +307,13 @@ func (p *part) checkReaders(v *log.View, f *found, there []entry) error {
 		}
 		return nil
 	}
-	owed := map[int64]owedRecord{}
-	state := map[string]owedRecord{}
+	owed := map[int64]modelRecord{}
+	state := map[string]modelRecord{}
 	for _, r := range want {
 		owed[r.offset] = r
 		state[r.key] = r
 	}
-	seen := map[string]owedRecord{}
+	seen := map[string]modelRecord{}
 	for _, r := range got {
 		if owed[r.offset] != r {
 			return fmt.Errorf("P6: a consumer sees %v; owed at that offset is %v", r, owed[r.offset])
@@ -329,7 +329,7 @@ func (p *part) checkReaders(v *log.View, f *found, there []entry) error {
 }
 
 // committed returns the records visible with read_committed.
-func committed(v *log.View, f *found) (out []owedRecord, err error) {
+func committed(v *log.View, f *found) (out []modelRecord, err error) {
 	aborted := v.AbortedTxns(f.start, f.lso)
 	slices.SortFunc(aborted, func(a, b log.AbortedTxn) int { return int(a.FirstOffset - b.FirstOffset) })
 	ignored := map[int64]bool{}
@@ -359,7 +359,7 @@ func committed(v *log.View, f *found) (out []owedRecord, err error) {
 				return nil, err
 			}
 			if o := b.OffsetOf(r); o >= f.start && o < f.lso {
-				rec := owedRecord{offset: o, key: string(r.Key), value: string(r.Value), null: r.Value == nil}
+				rec := modelRecord{offset: o, key: string(r.Key), value: string(r.Value), null: r.Value == nil}
 				if len(r.Headers) == 1 {
 					rec.token = string(r.Headers[0].Value)
 				}

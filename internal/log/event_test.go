@@ -11,7 +11,7 @@ import (
 )
 
 // Rollbacks on a full disk are logged once a second with a suppressed count, and each emits an event.
-func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
+func TestRollbackMessagesAreRateLimited(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	disk := x.onFault()
@@ -31,7 +31,7 @@ func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
 	if told := strings.Count(lines.String(), "append rolled back"); told != 2 || !strings.Contains(lines.String(), "suppressed=99") {
 		t.Errorf("%d lines:\n%s", told, lines.String())
 	}
-	if counted := x.count(EventAppendTakenBack); counted != 101 {
+	if counted := x.count(EventAppendRolledBack); counted != 101 {
 		t.Errorf("%d events, want 101", counted)
 	}
 }

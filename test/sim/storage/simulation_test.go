@@ -15,7 +15,7 @@ import (
 )
 
 // simulation is a long randomized run of one node, determined by its seed.
-type life struct {
+type simulation struct {
 	*world
 	flush  int64 // flush.messages of all partitions; 0 varies it
 	counts *histogram
@@ -24,16 +24,16 @@ type life struct {
 	countdown int          // operations until the armed failure, or -1
 	lasting   *vfs.Failure // persistent failure of all applicable operations
 
-	aim    string // class of operation to crash at, or ""
-	aimAt  int    // occurrence of that class to crash at
-	loss   vfs.Loss
-	struck *death
+	crashTarget string // class of operation to crash at, or ""
+	crashAt     int    // occurrence of that class to crash at
+	loss        vfs.Loss
+	struck      *crashImage
 
 	held []heldView
 }
 
 // crashImage is the state captured by a crash in the middle of a step.
-type death struct {
+type crashImage struct {
 	mem   *vfs.Mem
 	parts []*part
 	at    vfs.Operation
@@ -46,9 +46,9 @@ type heldView struct {
 	crcs []uint32
 }
 
-func newLife(seed uint64, flush int64) *life {
-	k := &life{world: newWorld(seed), flush: flush, counts: newHistogram(), countdown: -1}
-	k.watch = k.see
+func newSimulation(seed uint64, flush int64) *simulation {
+	k := &simulation{world: newWorld(seed), flush: flush, counts: newHistogram(), countdown: -1}
+	k.watch = k.intercept
 	size := func() int32 { return int32(450 + k.rng.IntN(1500)) }
 	k.add("a", log.Config{SegmentBytes: size(), FlushMessages: 1, RetentionMs: 300000})
 	k.add("b", log.Config{SegmentBytes: size(), RetentionMs: 300000, RetentionBytes: 6000})
@@ -59,7 +59,7 @@ func newLife(seed uint64, flush int64) *life {
 	return k
 }
 
-func (k *life) add(topic string, c log.Config) *part {
+func (k *simulation) add(topic string, c log.Config) *part {
 	c.IndexIntervalBytes = int32(1 + k.rng.IntN(600))
 	c.FileDeleteDelayMs, c.MinCleanableRatio, c.DeleteRetentionMs = 20000, 0.01, 100000
 	if k.flush != 0 {
@@ -101,14 +101,14 @@ func classOf(o vfs.Operation) (classes []string) {
 }
 
 // intercept decides whether an operation succeeds, fails or triggers a crash.
-func (k *life) see(o vfs.Operation) *vfs.Failure {
-	if k.aim != "" && k.struck == nil && slices.Contains(classOf(o), k.aim) {
-		if k.aimAt--; k.aimAt < 0 {
-			k.counts.add(k.aim)
-			k.struck = &death{k.mem.CrashClone(k.loss, k.rng.Uint64()), k.snapshot(), o}
+func (k *simulation) intercept(o vfs.Operation) *vfs.Failure {
+	if k.crashTarget != "" && k.struck == nil && slices.Contains(classOf(o), k.crashTarget) {
+		if k.crashAt--; k.crashAt < 0 {
+			k.counts.add(k.crashTarget)
+			k.struck = &crashImage{k.mem.CrashClone(k.loss, k.rng.Uint64()), k.snapshot(), o}
 		}
 	}
-	if k.lasting != nil && (k.lasting.Err != syscall.ENOSPC || needsRoom(o.Kind)) {
+	if k.lasting != nil && (k.lasting.Err != syscall.ENOSPC || needsSpace(o.Kind)) {
 		k.faults++
 		return k.lasting
 	}
@@ -129,13 +129,13 @@ func (k *life) see(o vfs.Operation) *vfs.Failure {
 	return all[name]
 }
 
-func (k *life) chance(percent int) bool { return k.rng.IntN(100) < percent }
+func (k *simulation) chance(percent int) bool { return k.rng.IntN(100) < percent }
 
 // pick returns a random partition.
-func (k *life) pick() *part { return k.parts[k.rng.IntN(len(k.parts))] }
+func (k *simulation) pick() *part { return k.parts[k.rng.IntN(len(k.parts))] }
 
 // step performs one random action.
-func (k *life) step() error {
+func (k *simulation) step() error {
 	p := k.pick()
 	follower := p.tp.Topic == "e"
 	k.now = k.now.Add(time.Duration(k.rng.IntN(3000)) * time.Millisecond)
@@ -192,10 +192,10 @@ func (k *life) step() error {
 	}
 }
 
-func (k *life) flushOne(p *part) error { return k.world.flush(p) }
+func (k *simulation) flushOne(p *part) error { return k.world.flush(p) }
 
 // renew deletes a partition and recreates it once the deletion is durable.
-func (k *life) renew(p *part) error {
+func (k *simulation) renew(p *part) error {
 	if !p.deleted {
 		return k.delete(p)
 	}
@@ -207,7 +207,7 @@ func (k *life) renew(p *part) error {
 }
 
 // hold takes a view, and releases the oldest one after checking that its bytes are unchanged.
-func (k *life) hold(p *part) error {
+func (k *simulation) hold(p *part) error {
 	k.checking = true
 	defer func() { k.checking = false }()
 	if l, ok := k.log(p); ok && len(k.held) < 4 {
@@ -219,7 +219,7 @@ func (k *life) hold(p *part) error {
 		k.held = append(k.held, heldView{l, v, crcs(batches)})
 		return nil
 	}
-	return k.letGo()
+	return k.releaseView()
 }
 
 func crcs(batches []record.Batch) (out []uint32) {
@@ -229,7 +229,7 @@ func crcs(batches []record.Batch) (out []uint32) {
 	return out
 }
 
-func (k *life) letGo() error {
+func (k *simulation) releaseView() error {
 	if len(k.held) == 0 {
 		return nil
 	}
@@ -247,7 +247,7 @@ func (k *life) letGo() error {
 }
 
 // boot starts the node, retrying until it succeeds, and verifies the logs.
-func (k *life) boot(loss vfs.Loss, faults bool) error {
+func (k *simulation) boot(loss vfs.Loss, faults bool) error {
 	k.held = nil
 	for try := 0; ; try++ {
 		k.lasting, k.countdown = nil, -1
@@ -259,7 +259,7 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 			return err
 		}
 		if k.struck != nil { // crashed during startup
-			k.takeOver()
+			k.resumeFromCrash()
 			loss = k.loss
 			continue
 		}
@@ -280,11 +280,11 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 			return err
 		}
 	}
-	return k.look()
+	return k.checkAll()
 }
 
 // allOpen reports whether every log on disk is open.
-func (k *life) allOpen() bool {
+func (k *simulation) allOpen() bool {
 	for _, p := range k.parts {
 		if p.created && !p.deleted && !p.deleting {
 			if l, ok := k.dirs.Log(p.tp.Topic, p.tp.Partition); !ok || l.Err() != nil {
@@ -296,9 +296,9 @@ func (k *life) allOpen() bool {
 }
 
 // resumeFromCrash switches to the captured crash image.
-func (k *life) takeOver() {
+func (k *simulation) resumeFromCrash() {
 	d := k.struck
-	k.struck, k.aim, k.held = nil, "", nil
+	k.struck, k.crashTarget, k.held = nil, "", nil
 	k.end()
 	k.mem, k.parts = d.mem, d.parts
 	for _, p := range k.parts {
@@ -307,15 +307,15 @@ func (k *life) takeOver() {
 }
 
 // broken reports whether the node needs a restart.
-func (k *life) broken() bool { return k.dirs == nil || len(k.dirs.Offline()) > 0 || !k.allOpen() }
+func (k *simulation) broken() bool { return k.dirs == nil || len(k.dirs.Offline()) > 0 || !k.allOpen() }
 
 // reopen stops or crashes the node and restarts it.
-func (k *life) reopen(faults bool) error {
+func (k *simulation) reopen(faults bool) error {
 	if k.chance(30) {
 		k.counts.add("clean stop")
 		k.stop()
 		if k.struck != nil {
-			k.takeOver()
+			k.resumeFromCrash()
 			return k.boot(k.loss, faults)
 		}
 		return k.boot(vfs.LoseNothing, faults)
@@ -327,7 +327,7 @@ func (k *life) reopen(faults bool) error {
 }
 
 // run continues until the given numbers of faults and steps are reached.
-func (k *life) run(faults, steps int) error {
+func (k *simulation) run(faults, steps int) error {
 	if err := k.boot(vfs.LoseNothing, false); err != nil {
 		return err
 	}
@@ -339,8 +339,8 @@ func (k *life) run(faults, steps int) error {
 		if k.chance(40) {
 			k.drain()
 		}
-		if err == nil && n%lookEvery == 0 {
-			err = k.look()
+		if err == nil && n%checkEvery == 0 {
+			err = k.checkAll()
 		}
 		if err != nil {
 			return fmt.Errorf("step %d: %w", n, err)
@@ -356,7 +356,7 @@ func (k *life) run(faults, steps int) error {
 	}
 	k.lasting, k.countdown = nil, -1
 	for len(k.held) > 0 && !k.broken() {
-		if err := k.letGo(); err != nil {
+		if err := k.releaseView(); err != nil {
 			return err
 		}
 	}
@@ -365,4 +365,4 @@ func (k *life) run(faults, steps int) error {
 }
 
 // checkEvery is the number of steps between full checks.
-var lookEvery = 20
+var checkEvery = 20
