@@ -13,22 +13,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/kafka"
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/test/testutil"
 )
-
-// properties reads meta.properties of a directory.
-func properties(t *testing.T, dir string) metadata.MetaProperties {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join(dir, "meta.properties"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	props, err := metadata.ParseMetaProperties(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return props
-}
 
 // edit replaces what matches in meta.properties of a directory.
 func edit(t *testing.T, dir, pattern, with string) {
@@ -51,11 +37,11 @@ func format(t *testing.T, dir string, set ...string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.stop()
+	n.Stop()
 }
 
-// picture is what is on a disk: names, sizes and contents.
-func picture(t *testing.T, dir string) string {
+// snapshotDir is what is on a disk: names, sizes and contents.
+func snapshotDir(t *testing.T, dir string) string {
 	t.Helper()
 	var b strings.Builder
 	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -79,11 +65,11 @@ func picture(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// refuses runs serve, which must end with status 1 and one line that holds the words,
+// expectRejectedStart runs serve, which must end with status 1 and one line that holds the words,
 // and leave dir as it is.
-func refuses(t *testing.T, dir string, set []string, words ...string) {
+func expectRejectedStart(t *testing.T, dir string, set []string, words ...string) {
 	t.Helper()
-	before := picture(t, dir)
+	before := snapshotDir(t, dir)
 	args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
 	for _, s := range set {
 		args = append(args, "--set", s)
@@ -91,7 +77,7 @@ func refuses(t *testing.T, dir string, set []string, words ...string) {
 	var out, errs bytes.Buffer
 	status := Execute(args, strings.NewReader(""), &out, &errs)
 	check(t, result{status, out.String(), errs.String()}, 1, args, words...)
-	if after := picture(t, dir); after != before {
+	if after := snapshotDir(t, dir); after != before {
 		t.Errorf("the disk was changed:\n%s\nwas\n%s", after, before)
 	}
 }
@@ -102,16 +88,16 @@ func TestM003_directory_ids(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := properties(t, dir)
+	first := testutil.MetaProperties(t, dir)
 	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 || first.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v", first)
 	}
 	format(t, dir)
-	if again := properties(t, dir); again.ClusterID != first.ClusterID || again.DirectoryID != first.DirectoryID {
+	if again := testutil.MetaProperties(t, dir); again.ClusterID != first.ClusterID || again.DirectoryID != first.DirectoryID {
 		t.Errorf("a restart made %+v of %+v", again, first)
 	}
 	edit(t, dir, `^directory\.id=.*$`, "directory.id=AAAAAAAAAAAAAAAAAAAAAw")
-	refuses(t, dir, nil, "meta.properties", "AAAAAAAAAAAAAAAAAAAAAw", "reserved")
+	expectRejectedStart(t, dir, nil, "meta.properties", "AAAAAAAAAAAAAAAAAAAAAw", "reserved")
 }
 
 // A directory that lost only its meta.properties holds somebody's data: the refusal says to restore the file, and
@@ -123,12 +109,12 @@ func TestLostMetaPropertiesIsNoReasonToEmptyADirectory(t *testing.T) {
 	if err := os.Remove(filepath.Join(dir, "meta.properties")); err != nil {
 		t.Fatal(err)
 	}
-	refuses(t, dir, nil, "do not empty it", "restore that file")
+	expectRejectedStart(t, dir, nil, "do not empty it", "restore that file")
 	for _, damaged := range []string{"", strings.Repeat("\x00", 100)} {
 		if err := os.WriteFile(filepath.Join(dir, "meta.properties"), []byte(damaged), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, "meta.properties is damaged", "restore it")
+		expectRejectedStart(t, dir, nil, "meta.properties is damaged", "restore it")
 	}
 }
 
@@ -138,10 +124,10 @@ func TestM003_directory_id_of_a_voter(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := properties(t, dir)
+	first := testutil.MetaProperties(t, dir)
 	edit(t, dir, `^directory\.id=.*\n?`, "")
 	format(t, dir)
-	if again := properties(t, dir); again.DirectoryID != first.DirectoryID {
+	if again := testutil.MetaProperties(t, dir); again.DirectoryID != first.DirectoryID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
@@ -152,10 +138,10 @@ func TestM003_new_directory_id(t *testing.T) {
 	dir, second := t.TempDir(), t.TempDir()
 	dirs := "log.dirs=" + dir + "," + second
 	format(t, dir, dirs)
-	first := properties(t, second)
+	first := testutil.MetaProperties(t, second)
 	edit(t, second, `^directory\.id=.*\n?`, "")
 	format(t, dir, dirs)
-	if again := properties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
+	if again := testutil.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID || again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
@@ -168,11 +154,11 @@ func TestM004_other_cluster_or_node(t *testing.T) {
 	a, b := filepath.Join(parent, "a"), filepath.Join(parent, "b")
 	dirs := []string{"log.dirs=" + a + "," + b}
 	format(t, a, dirs...)
-	cluster := properties(t, a).ClusterID
-	refuses(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
-	refuses(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
+	cluster := testutil.MetaProperties(t, a).ClusterID
+	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1", "7", "set node.id=1")
+	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster, "AAAAAAAAAAAAAAAAAAAAQQ", "another cluster")
 	edit(t, b, `^cluster\.id=.*$`, "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ")
-	refuses(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
+	expectRejectedStart(t, parent, dirs, filepath.Join(a, "meta.properties"), filepath.Join(b, "meta.properties"), cluster, "AAAAAAAAAAAAAAAAAAAAQQ")
 }
 
 // A directory that is newer, of something else, unreadable, or in use is refused in one
@@ -184,7 +170,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		dir := t.TempDir()
 		format(t, dir)
 		edit(t, dir, `^version=.*$`, "version=2")
-		refuses(t, dir, nil, dir, "version", "2")
+		expectRejectedStart(t, dir, nil, dir, "version", "2")
 	})
 	t.Run("something else", func(t *testing.T) {
 		t.Parallel()
@@ -192,7 +178,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "thesis.tex"), []byte("x"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, dir, "thesis.tex", "meta.properties", "name another directory")
+		expectRejectedStart(t, dir, nil, dir, "thesis.tex", "meta.properties", "name another directory")
 	})
 	t.Run("unreadable", func(t *testing.T) {
 		t.Parallel()
@@ -200,7 +186,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.Mkdir(filepath.Join(dir, "meta.properties"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, dir, nil, dir, "cannot be read")
+		expectRejectedStart(t, dir, nil, dir, "cannot be read")
 	})
 	t.Run("a file", func(t *testing.T) {
 		t.Parallel()
@@ -208,7 +194,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		refuses(t, file, nil, file, "not a directory")
+		expectRejectedStart(t, file, nil, file, "not a directory")
 	})
 	t.Run("in use", func(t *testing.T) {
 		t.Parallel()
@@ -217,7 +203,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer n.stop()
+		defer n.Stop()
 		args := []string{"serve", "--data-dir", dir, "--set", "http.listen=", "--set", "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"}
 		var out, errs bytes.Buffer
 		status := Execute(args, strings.NewReader(""), &out, &errs)
@@ -230,7 +216,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		refuses(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
+		expectRejectedStart(t, t.TempDir(), []string{"http.listen=" + l.Addr().String()}, "http.listen", l.Addr().String(), "in use")
 	})
 }
 
@@ -249,7 +235,7 @@ func TestEmptyMetadataDirectoryBesidePartitionsIsRejected(t *testing.T) {
 	}
 	n, err := startFor(t.Context(), dir, dirs)
 	if err == nil {
-		n.stop()
+		n.Stop()
 	}
 	if err == nil || !strings.Contains(err.Error(), "holds partitions") {
 		t.Errorf("start: %v", err)

@@ -2,9 +2,15 @@ package cli
 
 import (
 	"context"
+	"fmt"
+	"io/fs"
+	"math"
 	"os"
+	"path"
 	"runtime/debug"
 	"runtime/metrics"
+	"strings"
+	"sync"
 	"time"
 )
 
@@ -13,23 +19,23 @@ const (
 	// hold at once is bounded by queued.max.request.bytes; without a limit the collector
 	// would let as much garbage again pile up behind them.
 	memoryFloor = 128 << 20
-	// memoryLook is how often the limit is set anew.
-	memoryLook = 5 * time.Second
+	// memoryInterval is how often the limit is set anew.
+	memoryInterval = 5 * time.Second
 
 	// A node that allocates less than quietBytes between two looks and holds more than half
 	// as much again as is alive, and wasteFloor, gives that back, at most every giveBack: what
 	// a start or a storm took is not kept for the next one.
-	quietBytes = 4 << 20
-	wasteFloor = 8 << 20
-	giveBack   = 30 * time.Second
+	quietBytes      = 4 << 20
+	wasteFloor      = 8 << 20
+	releaseInterval = 30 * time.Second
 )
 
-// tendMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
+// manageMemory keeps the Go runtime's soft memory limit at about twice the live heap, and at most at two thirds of
 // memoryLimit, until ctx ends. It returns unused memory to the system when the node is idle. GOMEMLIMIT, if set, is
 // left unchanged.
-func tendMemory(ctx context.Context) {
+func manageMemory(ctx context.Context) {
 	limited := os.Getenv("GOMEMLIMIT") != ""
-	ticker := time.NewTicker(memoryLook)
+	ticker := time.NewTicker(memoryInterval)
 	defer ticker.Stop()
 	var m memoryUse
 	var last, given time.Time
@@ -40,7 +46,7 @@ func tendMemory(ctx context.Context) {
 			debug.SetMemoryLimit(min(max(memoryFloor, 2*m.live+64<<20), memoryLimit()/3*2))
 		}
 		now := time.Now()
-		if quiet := !last.IsZero() && m.allocated-before < quietBytes; quiet && m.wasteful() && now.Sub(given) >= giveBack {
+		if ignoreInterrupt := !last.IsZero() && m.allocated-before < quietBytes; ignoreInterrupt && m.wasteful() && now.Sub(given) >= releaseInterval {
 			debug.FreeOSMemory()
 			given = now
 		}
@@ -69,3 +75,43 @@ func (m *memoryUse) read() {
 }
 
 func (m *memoryUse) wasteful() bool { return m.held-m.live > max(wasteFloor, m.live/2) }
+
+// memoryLimit returns the bytes that this process may use: the lowest of GOMEMLIMIT and, on Linux, its cgroups' limits
+// and the physical memory. It is math.MaxInt64 if none of them is known.
+var memoryLimit = sync.OnceValue(func() int64 {
+	limit := systemMemoryLimit(os.DirFS("/"))
+	if os.Getenv("GOMEMLIMIT") != "" {
+		limit = min(limit, debug.SetMemoryLimit(-1))
+	}
+	return limit
+})
+
+// systemMemoryLimit reads the limits of cgroup v1 and v2 and the physical memory from the root file system.
+func systemMemoryLimit(root fs.FS) int64 {
+	limit := int64(math.MaxInt64)
+	read := func(name, format string, unit int64) {
+		text, _ := fs.ReadFile(root, name) // a missing file is no limit, like the value "max"
+		var n int64
+		if _, err := fmt.Sscanf(string(text), format, &n); err == nil && n > 0 {
+			limit = min(limit, n*unit)
+		}
+	}
+	read("proc/meminfo", "MemTotal: %d kB", 1<<10)
+	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // missing on other systems
+	for line := range strings.Lines(string(groups)) {
+		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
+		controllers, group, _ := strings.Cut(rest, ":")
+		mount, file := "sys/fs/cgroup", "memory.max"
+		if controllers == "memory" {
+			mount, file = "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+		} else if controllers != "" {
+			continue
+		}
+		// The limits of ancestors apply too, and a container may have its own group mounted as the root.
+		for dir := path.Join("/", group); dir != "/"; dir = path.Dir(dir) {
+			read(path.Join(mount, dir, file), "%d", 1)
+		}
+		read(path.Join(mount, file), "%d", 1)
+	}
+	return limit
+}

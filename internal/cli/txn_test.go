@@ -12,8 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/wire"
+	"github.com/stelelog/stele/test/testutil"
 )
 
 // A transaction that is open is listed, described and found with its client and host; one that no coordinator knows of is
@@ -25,8 +27,8 @@ func TestTxn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer n.stop()
-	addr := n.server.Addr("PLAINTEXT").String()
+	defer n.Stop()
+	addr := n.Addr("PLAINTEXT").String()
 	run := func(status int, args ...string) string {
 		t.Helper()
 		r := runAt(addr, "", args...)
@@ -57,7 +59,7 @@ func TestTxn(t *testing.T) {
 	}
 	hang(t, addr, "made", 1, 987654, time.UnixMilli(1700000000000))
 
-	var listed []listedTxn
+	var listed []admin.ListedTransaction
 	if show(&listed, "txn", "list", "--state", "ongoing"); len(listed) != 1 || listed[0].ID != "billing" || listed[0].State != "Ongoing" || listed[0].Coordinator != 1 {
 		t.Errorf("%+v", listed)
 	}
@@ -66,7 +68,7 @@ func TestTxn(t *testing.T) {
 			t.Errorf("%v: %+v", args, listed)
 		}
 	}
-	var described []txnView
+	var described []admin.Transaction
 	show(&described, "txn", "describe", "billing")
 	if v := described[0]; v.State != "Ongoing" || v.ClientID != "biller" || !strings.HasPrefix(v.ClientHost, "/127.0.0.1") || v.AgeMs < 0 || fmt.Sprint(v.Partitions["made"]) != "[0]" {
 		t.Errorf("%+v", v)
@@ -78,7 +80,7 @@ func TestTxn(t *testing.T) {
 		t.Error(out)
 	}
 
-	var held []heldView
+	var held []admin.OpenTransaction
 	show(&held, "txn", "find-hanging", "--all", "--topic", "made")
 	if len(held) != 2 || held[0].Hanging || held[0].ID != "billing" || held[0].ClientID != "biller" || held[0].StartOffset != 0 || held[1].ID != "" || held[1].ProducerID != 987654 {
 		t.Errorf("%+v", held)
@@ -129,7 +131,7 @@ func hang(t *testing.T, addr, topic string, partition int32, producer int64, at 
 	p.Partition, p.Records = partition, b.Bytes()
 	one.Topic, one.Partitions = topic, append(one.Partitions, p)
 	req.Topics = append(req.Topics, one)
-	resp, err := conn.Request(t.Context(), atMost{req, 11})
+	resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
 	if err != nil {
 		t.Fatal(err)
 	}

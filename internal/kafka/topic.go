@@ -12,6 +12,7 @@ const (
 	GroupTopic       = "__consumer_offsets"
 	TransactionTopic = "__transaction_state"
 	ShareTopic       = "__share_group_state"
+	EventTopic       = "__stele_events"
 	MetadataTopic    = "__cluster_metadata"
 )
 
@@ -52,3 +53,6 @@ func ValidTopicName(name string) string {
 	}
 	return ""
 }
+
+// MaxRecordsPerRequest limits the metadata records that one administrative request may generate, as in Kafka.
+const MaxRecordsPerRequest = 10000

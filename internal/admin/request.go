@@ -1,0 +1,157 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// electionTimeout is how long a leader that was just elected may take to know its high watermark.
+const electionTimeout = 5 * time.Second
+
+// ListOffsets asks for offsets, and again while all that is wrong is a leader that was just elected.
+func ListOffsets(ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string) (kadm.ListedOffsets, error) {
+	deadline := time.Now().Add(electionTimeout)
+	for {
+		listed, err := list(ctx, topics...)
+		settling := false
+		listed.Each(func(o kadm.ListedOffset) {
+			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) || errors.Is(o.Err, kerr.NotLeaderForPartition)
+		})
+		if !settling || time.Now().After(deadline) {
+			return listed, err
+		}
+		select {
+		case <-ctx.Done():
+			return listed, ctx.Err()
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// QueryTimeout is how long one part of a description may take: who does not answer by then is named, and the rest is shown.
+const QueryTimeout = 3 * time.Second
+
+// requestBootstrap sends a request to the first of the bootstrap servers that answers: it is any broker's to answer, and a client that
+// is free to choose may choose the one that hangs.
+func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request) (kmsg.Response, error) {
+	var first error
+	for _, seed := range client.SeedBrokers() {
+		resp, err := seed.Request(ctx, req)
+		if err == nil {
+			return resp, nil
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return nil, first
+}
+
+// describeTimeout says in plain words that time ran out.
+func describeTimeout(err error) error {
+	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
+		what, _, _ := strings.Cut(err.Error(), ": ")
+		return fmt.Errorf("%s: no answer within %v", what, QueryTimeout)
+	}
+	return err
+}
+
+// offsetsMissing is the reason for a result that lacks offsets of a topic.
+func offsetsMissing(topic string) error {
+	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, or its leader does not respond", topic)
+}
+
+// checkNoneFenced returns an error that names the fenced brokers. A request to all brokers skips them without an error.
+func checkNoneFenced(ctx context.Context, client *kgo.Client) error {
+	req := kmsg.NewPtrDescribeClusterRequest()
+	req.IncludeFencedBrokers = true
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return WrapError("describe the cluster", err)
+	}
+	var fenced []error
+	for _, b := range resp.(*kmsg.DescribeClusterResponse).Brokers {
+		if b.IsFenced {
+			fenced = append(fenced, fmt.Errorf("broker %d is fenced and was not queried", b.NodeID))
+		}
+	}
+	return errors.Join(fenced...)
+}
+
+// requestCoordinators sends req to every broker. topic is the internal topic whose leaders hold the requested state.
+// It returns the successful responses, and in missing why they may not cover all of it; err is set if there are none.
+func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic string, req kmsg.Request,
+	errorCode func(kmsg.Response) int16,
+) (responses []kgo.ResponseShard, missing, err error) {
+	var responded []int32
+	for _, shard := range client.RequestSharded(ctx, req) {
+		if shard.Err == nil {
+			shard.Err = kerr.ErrorForCode(errorCode(shard.Resp))
+		}
+		if shard.Err != nil {
+			err = WrapError(what, shard.Err)
+			missing = errors.Join(missing, WrapError(fmt.Sprintf("%s of broker %d", what, shard.Meta.NodeID), shard.Err))
+			continue
+		}
+		responses, responded = append(responses, shard), append(responded, shard.Meta.NodeID)
+	}
+	if len(responses) == 0 && err != nil {
+		return nil, nil, err
+	}
+	if missing == nil {
+		missing = checkLeaders(ctx, client, topic, responded)
+	}
+	return responses, missing, nil
+}
+
+// checkLeaders returns an error unless each partition of an internal topic is led by one of the brokers.
+func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers []int32) error {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
+	resp, err := requestBootstrap(ctx, client, req)
+	if err != nil {
+		return WrapError("describe topic "+topic, err)
+	}
+	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
+			return checkNoneFenced(ctx, client)
+		}
+		offline := 0
+		for _, p := range t.Partitions {
+			if !slices.Contains(brokers, p.Leader) {
+				offline++
+			}
+		}
+		if offline > 0 {
+			return fmt.Errorf("%d of %d partitions of %s have no leader; `stele cluster describe` shows which "+
+				"brokers are down", offline, len(t.Partitions), topic)
+		}
+	}
+	return nil
+}
+
+// stringOrEmpty is an optional text of an answer, empty if it has none.
+func stringOrEmpty(text *string) string {
+	if text == nil {
+		return ""
+	}
+	return *text
+}
+
+// orEmpty makes a list that JSON shows as [], never as null.
+func orEmpty(ids []int32) []int32 {
+	if ids == nil {
+		return []int32{}
+	}
+	return ids
+}
