@@ -28,13 +28,13 @@ func kafkaConfigs(t *testing.T, file string) []kafkaConfig {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var answer struct {
+	var response struct {
 		Resources []struct{ Configs []kafkaConfig }
 	}
-	if err := json.Unmarshal(b, &answer); err != nil || len(answer.Resources) != 1 {
+	if err := json.Unmarshal(b, &response); err != nil || len(response.Resources) != 1 {
 		t.Fatal(err)
 	}
-	return answer.Resources[0].Configs
+	return response.Resources[0].Configs
 }
 
 func text(s *string) string {

@@ -182,7 +182,7 @@ func TestA3_index_write_fails(t *testing.T) {
 	}
 	check()
 	if x.count(EventRebuilt) == 0 {
-		t.Error("nobody was told")
+		t.Error("no event was emitted")
 	}
 	f.Clear()
 	x.close().open(clean)
@@ -304,7 +304,7 @@ func TestA6_rollback_fails(t *testing.T) {
 			}
 		}
 		if offline == nil {
-			t.Errorf("%v: nobody was told", kind)
+			t.Errorf("%v: no event was emitted", kind)
 		}
 		v := x.log.View()
 		var se *StorageError
@@ -642,7 +642,7 @@ func TestB086_full_disk(t *testing.T) {
 		f.Add(vfs.Rule{Kind: vfs.OpCreate, Count: -1})
 	}
 	full()
-	refused := func() {
+	rejected := func() {
 		t.Helper()
 		for range 3 {
 			_, err := x.try(idempotent(1, 0, 36, 3, false), 2, AppendOptions{})
@@ -655,7 +655,7 @@ func TestB086_full_disk(t *testing.T) {
 			t.Fatalf("the log is out: %v", x.log.Err())
 		}
 	}
-	refused()
+	rejected()
 	want := len(x.offsets())
 	if n, err := x.log.Retain(x.now); err != nil || n == 0 {
 		t.Errorf("%d segments went, %v", n, err)
@@ -678,9 +678,9 @@ func TestB086_full_disk(t *testing.T) {
 	if got := len(x.offsets()); got != want || x.leo() != 36 {
 		t.Errorf("after a restart: %d batches of %d, end %d", got, want, x.leo())
 	}
-	refused()
+	rejected()
 	f.Clear()
 	if info, err := x.try(idempotent(1, 0, 36, 3, false), 2, AppendOptions{}); err != nil || info.BaseOffset != 36 {
-		t.Errorf("with room: %+v, %v", info, err)
+		t.Errorf("with free space: %+v, %v", info, err)
 	}
 }

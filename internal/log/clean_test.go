@@ -724,7 +724,7 @@ func TestCleanOnADiskThatFails(t *testing.T) {
 		}
 		x.mustPass()
 		if got := x.table(); !maps.Equal(got, want) {
-			t.Errorf("write %d, once there is room: %v, want %v", n, got, want)
+			t.Errorf("write %d, once space is free: %v, want %v", n, got, want)
 		}
 	}
 }

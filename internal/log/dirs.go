@@ -475,7 +475,7 @@ func (d *Dirs) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, path 
 	return d.Place(path).Create(tp, topicID, c, isNew)
 }
 
-// Placement reserves a directory for a new log. Call Create on it exactly once.
+// Place reserves a directory for a new log. Call Create on it exactly once.
 type Place struct {
 	d   *Dirs
 	ld  *logDir

@@ -103,7 +103,7 @@ func TestE072_reserve_rejects_only_clients(t *testing.T) {
 		t.Error("offline:", d.Offline())
 	}
 	if !d.CheckDiskSpace(x.now.Add(time.Second)) {
-		t.Error("retention is not asked for")
+		t.Error("retention was not requested")
 	}
 	if _, err := l.AppendAsLeader(batch(1, 5000, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Errorf("a larger write: %v", err)
@@ -147,7 +147,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 	fault.SetUsage("/a", 1<<30, 1<<19)
 	x.now = x.now.Add(2 * time.Second)
 	if !d.CheckDiskSpace(x.now) {
-		t.Error("retention is not asked for")
+		t.Error("retention was not requested")
 	}
 	d.Housekeep(x.now)
 	if n := entriesLike(t, x, "/a", "-delete"); n != 0 {
@@ -158,7 +158,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 		slowed += mustAppend(t, l, AppendOptions{}).Throttle
 	}
 	if slowed <= 0 {
-		t.Error("nobody is slowed down")
+		t.Error("no write was throttled")
 	}
 	if info := mustAppend(t, l, AppendOptions{Origin: OriginCoordinator}); info.Throttle != 0 {
 		t.Error("the coordinator is")
@@ -220,9 +220,9 @@ func TestGrowingTopicsAreReported(t *testing.T) {
 		x.now = x.now.Add(time.Second)
 		d.CheckDiskSpace(x.now)
 	}
-	told := x.out.String()
-	if n := strings.Count(told, "log directory is full"); n != 1 || !strings.Contains(told, "growing=\"[fast slow]\"") {
-		t.Errorf("%d lines:\n%s", n, told)
+	reported := x.out.String()
+	if n := strings.Count(reported, "log directory is full"); n != 1 || !strings.Contains(reported, "growing=\"[fast slow]\"") {
+		t.Errorf("%d lines:\n%s", n, reported)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
 		t.Error(err)
@@ -265,7 +265,7 @@ func TestBallastFreesSpaceForStartup(t *testing.T) {
 	fault.SetUsage("/a", 1<<30, 1<<29)
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
 	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast {
-		t.Errorf("%d bytes of ballast with room again", n)
+		t.Errorf("%d bytes of ballast with free space again", n)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
 		t.Error(err)

@@ -385,7 +385,7 @@ func TestLogStartStaysCheckpointedDuringDeletion(t *testing.T) {
 		y.start()
 		l, _ := y.dirs.Log("t", 0)
 		if v := l.View(); v.LogStartOffset != border {
-			t.Errorf("image %d: the log starts at %d, %d was answered", i, v.LogStartOffset, border)
+			t.Errorf("image %d: the log starts at %d, %d was acknowledged", i, v.LogStartOffset, border)
 		}
 		y.stop()
 	}

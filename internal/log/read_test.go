@@ -292,7 +292,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 		}
 		return x
 	}
-	answers := func(x *tester) (out []string) {
+	results := func(x *tester) (out []string) {
 		t.Helper()
 		end := x.leo()
 		x.log.SetHighWatermark(end)
@@ -319,7 +319,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 		f, ok, err := v.MaxTimestamp(end)
 		return append(out, fmt.Sprint("largest ", f, ok, err, v.AbortedTxns(0, end), v.LastStableOffset))
 	}
-	want := answers(write())
+	want := results(write())
 	for _, kinds := range [][]string{{".index"}, {".timeindex"}, {".txnindex"}, {".index", ".timeindex", ".txnindex"}} {
 		for _, wasClean := range []bool{true, false} {
 			x := write()
@@ -336,7 +336,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 				t.Fatalf("%v: only %d files to delete", kinds, gone)
 			}
 			x.open(func(o *Options) { o.Clean, o.RecoveryPoint = wasClean, end })
-			got := answers(x)
+			got := results(x)
 			for i := range want {
 				if got[i] != want[i] {
 					t.Errorf("without %v, clean stop %v: %s, was %s", kinds, wasClean, got[i], want[i])

@@ -74,10 +74,10 @@ func TestRecoveryReportsProgress(t *testing.T) {
 			t.Fatal(err)
 		}
 		began := time.Now()
-		asked := make(chan LoadProgress, 1)
+		sampled := make(chan LoadProgress, 1)
 		go func() {
 			<-time.After(20*time.Second + time.Millisecond)
-			asked <- d.LoadProgress()
+			sampled <- d.LoadProgress()
 		}()
 		if failed, err := d.Load(context.Background(), keepAll); err != nil || len(failed) > 0 {
 			t.Fatal(err, failed)
@@ -116,7 +116,7 @@ func TestRecoveryReportsProgress(t *testing.T) {
 		if lines < 5 || lines != int(took/progressEvery) {
 			t.Errorf("%d lines in %v:\n%s", lines, took, out.String())
 		}
-		halfway := <-asked
+		halfway := <-sampled
 		if halfway.Bytes == 0 || halfway.BytesDone == 0 || halfway.BytesDone >= halfway.Bytes || !strings.Contains(halfway.String(), "recovering logs: ") {
 			t.Errorf("after 20 s: %v", halfway)
 		}

@@ -480,9 +480,9 @@ func TestLostTailIsReported(t *testing.T) {
 			x := threeSegments(t).close()
 			damage(x)
 			x.open(func(o *Options) { o.RecoveryPoint, o.HighWatermark, o.Clean = 220, 250, wasClean })
-			want, told := int64(250), ""
+			want, reported := int64(250), ""
 			if name != "none" {
-				want, told = 200, "log recovered: t-0 from 250 to 200, leader epoch 0: the log ends below its last recovery point, 220; the log ends below its last high watermark, 250"
+				want, reported = 200, "log recovered: t-0 from 250 to 200, leader epoch 0: the log ends below its last recovery point, 220; the log ends below its last high watermark, 250"
 			}
 			got := ""
 			for _, e := range x.events {
@@ -490,8 +490,8 @@ func TestLostTailIsReported(t *testing.T) {
 					got += e.String()
 				}
 			}
-			if x.leo() != want || got != told {
-				t.Errorf("%s, clean %v: end %d, want %d; told %q, want %q", name, wasClean, x.leo(), want, got, told)
+			if x.leo() != want || got != reported {
+				t.Errorf("%s, clean %v: end %d, want %d; reported %q, want %q", name, wasClean, x.leo(), want, got, reported)
 			}
 		}
 	}

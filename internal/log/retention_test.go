@@ -96,7 +96,7 @@ func TestS053_future_timestamp(t *testing.T) {
 		must(x.log.Retain(x.now.Add(time.Hour)))
 	}
 	if x.log.SegmentCount() != 2 || x.count(EventHeldByFuture) != 1 {
-		t.Errorf("%d segments, told %d times", x.log.SegmentCount(), x.count(EventHeldByFuture))
+		t.Errorf("%d segments, reported %d times", x.log.SegmentCount(), x.count(EventHeldByFuture))
 	}
 }
 
@@ -288,7 +288,7 @@ func TestB088_retention_uses_record_timestamps(t *testing.T) {
 			t.Errorf("%s: %d segments went, want %d", c.name, n, c.went)
 		}
 		if n := x.count(EventHeldByFuture); n != c.message {
-			t.Errorf("%s: told %d times", c.name, n)
+			t.Errorf("%s: reported %d times", c.name, n)
 		}
 	}
 }
@@ -313,7 +313,7 @@ func TestRetentionFreesSpaceOnAFullDisk(t *testing.T) {
 	}
 	fault.Clear()
 	if n := must(x.log.Retain(later)); n != 1 {
-		t.Errorf("with room %d segments went", n)
+		t.Errorf("with free space %d segments went", n)
 	}
 	if info := x.append(batch(1, 90, ts0)); info.BaseOffset != 4 {
 		t.Errorf("next append at %d", info.BaseOffset)

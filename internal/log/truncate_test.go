@@ -253,7 +253,7 @@ func TestTruncateAtTheEdges(t *testing.T) {
 	if _, err := x.log.BecomeLeader(3); err != nil {
 		t.Fatal(err)
 	}
-	if err := x.log.TruncateTo(60, "empty reign"); err != nil {
+	if err := x.log.TruncateTo(60, "empty epoch"); err != nil {
 		t.Fatal(err)
 	}
 	v := x.log.View()
@@ -262,7 +262,7 @@ func TestTruncateAtTheEdges(t *testing.T) {
 	}
 	v.Release()
 	if n := x.count(EventTruncated); n != 0 {
-		t.Errorf("%d truncations told", n)
+		t.Errorf("%d truncations reported", n)
 	}
 	if err := x.log.TruncateTo(20, "below"); err != nil {
 		t.Fatal(err)

@@ -35,7 +35,7 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	g := x.guarded(b, false)
 	x.end(marker(1, 0, false, 0))
 	if _, err := x.verified(b, g); !errors.Is(err, producer.ErrInvalidTxnState) || x.leo() != 1 {
-		t.Errorf("late answer: %v, end %d", err, x.leo())
+		t.Errorf("late response: %v, end %d", err, x.leo())
 	}
 	again := x.guarded(b, false)
 	if _, err := x.verified(b, g); !errors.Is(err, producer.ErrInvalidTxnState) {
@@ -122,7 +122,7 @@ func TestLowestVerifiedSequenceGoesFirst(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := x.log.GuardTxn(five, false); !errors.Is(err, producer.ErrInvalidProducerEpoch) {
-		t.Errorf("an older epoch is asked about: %v", err)
+		t.Errorf("an older epoch was verified: %v", err)
 	}
 }
 

@@ -60,7 +60,7 @@ func TestFastPathAgreesWithSlowPath(t *testing.T) {
 			t.Fatalf("quick: %+v at %d, careful: %+v at %d, of % x", got, quick.r, want, careful.r, b)
 		}
 		if !ok && quick.r != 0 {
-			t.Fatalf("quick took %d bytes of what it refused", quick.r)
+			t.Fatalf("quick took %d bytes of what it rejected", quick.r)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {

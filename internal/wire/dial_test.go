@@ -63,14 +63,14 @@ func apiVersions(version int16, code int16, keys ...kmsg.ApiVersionsResponseApiK
 // Dial picks the highest common version, and falls back if its ApiVersions version is unsupported.
 func TestDialNegotiates(t *testing.T) {
 	t.Parallel()
-	var asked []int16
+	var requested []int16
 	dial := peer(t, func(h RequestHeader, body []byte) []byte {
 		switch {
 		case h.Key == KeyApiVersions && h.Version > 2:
-			asked = append(asked, h.Version)
+			requested = append(requested, h.Version)
 			return respond(h, apiVersions(0, 35, kmsg.ApiVersionsResponseApiKey{ApiKey: 18, MaxVersion: 2}))
 		case h.Key == KeyApiVersions:
-			asked = append(asked, h.Version)
+			requested = append(requested, h.Version)
 			return respond(h, apiVersions(h.Version, 0, kmsg.ApiVersionsResponseApiKey{ApiKey: 3, MinVersion: 1, MaxVersion: 8}, kmsg.ApiVersionsResponseApiKey{ApiKey: 1, MinVersion: 19, MaxVersion: 20}))
 		default:
 			resp := kmsg.NewPtrMetadataResponse()
@@ -85,8 +85,8 @@ func TestDialNegotiates(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if len(asked) != 2 || asked[0] != 5 || asked[1] != 2 {
-		t.Fatalf("ApiVersions was asked in versions %v", asked)
+	if len(requested) != 2 || requested[0] != 5 || requested[1] != 2 {
+		t.Fatalf("ApiVersions was sent in versions %v", requested)
 	}
 	resp, err := c.Request(ctx, kmsg.NewPtrMetadataRequest())
 	if err != nil || resp.(*kmsg.MetadataResponse).ControllerID != 8 {
@@ -261,7 +261,7 @@ func TestConnClosesOnWriteTimeout(t *testing.T) {
 		select {
 		case err := <-failed:
 			if err == nil {
-				t.Error("a request was answered")
+				t.Error("a request got a response")
 			}
 		case <-time.After(5 * time.Second):
 			t.Fatal("a request outlived its context")
@@ -304,6 +304,6 @@ func TestRequestIntoReusesBuffer(t *testing.T) {
 	ask("again", &recvBuf)
 	ask("other", nil)
 	if !strings.Contains(string(grown), "again") {
-		t.Errorf("the room holds %q", grown[:30])
+		t.Errorf("the buffer holds %q", grown[:30])
 	}
 }

@@ -172,7 +172,7 @@ func FuzzDecodeFetch(f *testing.F) {
 			if version < 18 {
 				return // kmsg reads tags in versions before the one they were added in
 			}
-			t.Fatalf("kmsg refuses what we accept: %v", err)
+			t.Fatalf("kmsg rejects what we accept: %v", err)
 		}
 		clearFetchTags(want)
 		if a, b := got.AppendTo(nil), want.AppendTo(nil); !bytes.Equal(a, b) {

@@ -23,8 +23,8 @@ func TestFrameSizeIsRejectedBeforeAllocation(t *testing.T) {
 	}{{0x7fffffff, false}, {-1, false}, {-1 << 31, false}, {0, false}, {7, false}, {8, true}, {DefaultMaxFrame, true}, {DefaultMaxFrame + 1, false}} {
 		head := binary.BigEndian.AppendUint32(nil, uint32(c.size))
 		n, err := ParseFrameSize(head, DefaultMaxFrame)
-		var refused *FrameSizeError
-		if c.ok && (err != nil || int64(n) != c.size) || !c.ok && !errors.As(err, &refused) {
+		var rejected *FrameSizeError
+		if c.ok && (err != nil || int64(n) != c.size) || !c.ok && !errors.As(err, &rejected) {
 			t.Errorf("size %d: %d, %v", c.size, n, err)
 		}
 	}
@@ -126,7 +126,7 @@ func TestPoolTakesOnlyItsOwnSizes(t *testing.T) {
 	for range 100 {
 		(&Buffer{B: make([]byte, 0, 3<<10)}).Release()
 		if b := NewBuffer(4 << 10); cap(b.B) < 4<<10 {
-			t.Fatalf("room for %d bytes, not for %d", cap(b.B), 4<<10)
+			t.Fatalf("capacity for %d bytes, not for %d", cap(b.B), 4<<10)
 		}
 	}
 }

@@ -21,19 +21,19 @@ func TestQuorumPeerMessages(t *testing.T) {
 	if err := got.ReadFrom(body); err != nil || !reflect.DeepEqual(got, req) {
 		t.Errorf("request: %v, %+v", err, got)
 	}
-	answer := resp.AppendTo(nil)
+	response := resp.AppendTo(nil)
 	back := new(QuorumPeerResponse)
-	if err := back.ReadFrom(answer); err != nil || !reflect.DeepEqual(back, resp) {
-		t.Errorf("answer: %v, %+v", err, back)
+	if err := back.ReadFrom(response); err != nil || !reflect.DeepEqual(back, resp) {
+		t.Errorf("response: %v, %+v", err, back)
 	}
 	for n := range body {
 		if err := new(QuorumPeerRequest).ReadFrom(body[:n]); err == nil {
 			t.Errorf("a request cut to %d of %d bytes is taken", n, len(body))
 		}
 	}
-	for n := range answer {
-		if err := new(QuorumPeerResponse).ReadFrom(answer[:n]); err == nil {
-			t.Errorf("an answer cut to %d of %d bytes is taken", n, len(answer))
+	for n := range response {
+		if err := new(QuorumPeerResponse).ReadFrom(response[:n]); err == nil {
+			t.Errorf("a response truncated to %d of %d bytes was accepted", n, len(response))
 		}
 	}
 }

@@ -133,7 +133,7 @@ func FuzzDecodeProduce(f *testing.F) {
 		want := kmsg.NewPtrProduceRequest()
 		want.Version = version
 		if err := want.ReadFrom(body); err != nil {
-			t.Fatalf("kmsg refuses what we accept: %v", err)
+			t.Fatalf("kmsg rejects what we accept: %v", err)
 		}
 		clearProduceTags(want)
 		round := got.AppendTo(nil)

@@ -363,13 +363,13 @@ func (w *world) append(p *part, b record.Batch, e entry, n int, o log.AppendOpti
 		}
 		var se *log.StorageError
 		if !errors.As(err, &se) || se.Offline {
-			return fmt.Errorf("%s: refused with %w, and goes on", p.tp, err)
+			return fmt.Errorf("%s: rejected with %w, and goes on", p.tp, err)
 		}
 		p.entries = p.entries[:len(p.entries)-1]
 		v := l.View()
 		defer v.Release()
 		if v.EndOffset != p.end {
-			return fmt.Errorf("%s: after a refused append the end is %d, was %d: %w", p.tp, v.EndOffset, p.end, err)
+			return fmt.Errorf("%s: after a rejected append the end is %d, was %d: %w", p.tp, v.EndOffset, p.end, err)
 		}
 	}
 	p.claim(l)
