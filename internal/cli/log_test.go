@@ -151,7 +151,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		{kafkas, snapshot(kafkas), cut(1), ""},
 		{kafkas, "meta.properties", replace("node.id=", "node.no="), "node.id"},
 		{kafkas, "replication-offset-checkpoint", replace("codecs 0 100", "codecs 0 101"), "log ends at 100"},
-		{kafkas, "recovery-point-offset-checkpoint", replace("\n", "1\n"), "damaged"},
+		{kafkas, "recovery-point-offset-checkpoint", replace("\n", "1\n"), "corrupt"},
 		{kafkas, "__cluster_metadata-0/quorum-state", cut(1), "unexpected end"},
 		{steles, "__cluster_metadata-0/raft-state", cut(1), "checksum"},
 		{steles, "bootstrap.checkpoint", cut(1), ""},
