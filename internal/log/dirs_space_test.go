@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// fillingDirs are the log directories of a node whose volumes are as full as the test says.
+// fillingDirs returns log directories whose reported free space the test controls.
 func fillingDirs(t *testing.T, limits diskspace.Limits, paths ...string) (*broker, *Dirs, *vfs.Fault) {
 	t.Helper()
 	x := newBroker(t, paths...)
@@ -57,10 +57,10 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 	return info
 }
 
-// TestE072_reserve_refuses_clients_alone: with free space down to the reserve a client's write is refused and said to be
-// a full disk, while the coordinators', reads, deletes and retention go on and nothing is offline; freed space brings
-// writes back by itself; the offsets have no gap.
-func TestE072_reserve_refuses_clients_alone(t *testing.T) {
+// TestE072_reserve_rejects_only_clients: at the reserve, client writes fail with a disk-full error. Coordinator writes,
+// reads, deletes and retention continue, and the directory stays online. Writes resume without an offset gap when space
+// is freed.
+func TestE072_reserve_rejects_only_clients(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
 	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "/a", true)
@@ -75,7 +75,7 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	fault.SetUsage("/a", 1<<30, 12000)
 	x.now = x.now.Add(2 * time.Second)
 	d.CheckDiskSpace(x.now)
-	// 2000 bytes are above the reserve: no look at the volume is due, yet what was written since counts.
+	// 2000 bytes are free above the reserve. Writes must be counted even before the next sample.
 	written := 0
 	for ; written < 10; written++ {
 		if _, err = l.AppendAsLeader(batch(1, 1000, ts0), 0, AppendOptions{}); err != nil {
@@ -103,15 +103,15 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 		t.Error("offline:", d.Offline())
 	}
 	if !d.CheckDiskSpace(x.now.Add(time.Second)) {
-		t.Error("retention is not asked for")
+		t.Error("retention was not requested")
 	}
 	if _, err := l.AppendAsLeader(batch(1, 5000, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Errorf("a larger write: %v", err)
 	}
-	fault.SetUsage("/a", 1<<30, 14000) // more than the margin, less than what was wanted
+	fault.SetUsage("/a", 1<<30, 14000) // above the hysteresis margin, but too little for the rejected write
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if rooms := d.DiskSpace(); len(rooms) != 2 || rooms[0].Level != diskspace.Reserve || rooms[0].Refused != 2 || rooms[1].Level != diskspace.Plenty {
-		t.Errorf("%+v", rooms)
+	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Refused != 2 || status[1].Level != diskspace.Plenty {
+		t.Errorf("%+v", status)
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
 	x.now = x.now.Add(3 * time.Second)
@@ -123,8 +123,8 @@ func TestE072_reserve_refuses_clients_alone(t *testing.T) {
 	}
 }
 
-// TestE072_soft_limit_slows_producers: below the soft limit writes succeed and say how long their writer should wait,
-// retention is asked for, and what waits for its deletion goes at once.
+// TestE072_soft_limit_slows_producers: below the soft limit, writes succeed with a throttle time, early retention is
+// requested, and deletion delays are skipped.
 func TestE072_soft_limit_slows_producers(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
@@ -147,7 +147,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 	fault.SetUsage("/a", 1<<30, 1<<19)
 	x.now = x.now.Add(2 * time.Second)
 	if !d.CheckDiskSpace(x.now) {
-		t.Error("retention is not asked for")
+		t.Error("retention was not requested")
 	}
 	d.Housekeep(x.now)
 	if n := entriesLike(t, x, "/a", "-delete"); n != 0 {
@@ -158,7 +158,7 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 		slowed += mustAppend(t, l, AppendOptions{}).Throttle
 	}
 	if slowed <= 0 {
-		t.Error("nobody is slowed down")
+		t.Error("no write was throttled")
 	}
 	if info := mustAppend(t, l, AppendOptions{Origin: OriginCoordinator}); info.Throttle != 0 {
 		t.Error("the coordinator is")
@@ -168,8 +168,8 @@ func TestE072_soft_limit_slows_producers(t *testing.T) {
 	}
 }
 
-// A volume that does not say how full it is refuses nothing, and neither do limits of zero.
-func TestRoomUnknownAdmits(t *testing.T) {
+// Writes are admitted if free space is unknown or the limits are zero.
+func TestUnknownFreeSpaceAdmitsWrites(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a", "/b")
 	fault.Add(vfs.Rule{Kind: vfs.OpStat, Name: "/a", Count: -1, Err: errors.New("no idea")})
@@ -180,7 +180,7 @@ func TestRoomUnknownAdmits(t *testing.T) {
 		}
 		r, _ := d.dir(path)
 		for range 3 {
-			if wait, err := r.room.Admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
+			if wait, err := r.space.Admit(1<<20, func() time.Time { return x.now }); err != nil || wait != 0 {
 				t.Errorf("%s: %v %v", path, wait, err)
 			}
 		}
@@ -190,8 +190,8 @@ func TestRoomUnknownAdmits(t *testing.T) {
 	}
 }
 
-// What grows is told by topic, fastest first, and a new level is one line.
-func TestGrowingTopicsAreTold(t *testing.T) {
+// Growing topics are reported fastest first, and a level change is logged once.
+func TestGrowingTopicsAreReported(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	fill := func(topic string, n int) {
@@ -205,7 +205,7 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 	}
 	fill("idle", 20)
 	for range 2 {
-		x.now = x.now.Add(growthStretch)
+		x.now = x.now.Add(growthWindow)
 		d.CheckDiskSpace(x.now)
 	}
 	fill("slow", 1)
@@ -220,21 +220,21 @@ func TestGrowingTopicsAreTold(t *testing.T) {
 		x.now = x.now.Add(time.Second)
 		d.CheckDiskSpace(x.now)
 	}
-	told := x.out.String()
-	if n := strings.Count(told, "log directory is full"); n != 1 || !strings.Contains(told, "growing=\"[fast slow]\"") {
-		t.Errorf("%d lines:\n%s", n, told)
+	reported := x.out.String()
+	if n := strings.Count(reported, "log directory is full"); n != 1 || !strings.Contains(reported, "growing=\"[fast slow]\"") {
+		t.Errorf("%d lines:\n%s", n, reported)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
 		t.Error(err)
 	}
 }
 
-// The ballast is written where there is room, given up by a start on a full disk, and put back.
-func TestBallastMakesRoomForAStart(t *testing.T) {
+// The reserve file is created when there is space, released for startup on a full disk, and then restored.
+func TestBallastFreesSpaceForStartup(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: -1, Reserve: -1}, "/a")
 	d.CheckDiskSpace(x.now)
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast {
 		t.Fatalf("ballast of %d bytes", n)
 	}
 	fault.SetUsage("/a", 1<<30, 0)
@@ -247,7 +247,7 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast-diskspace.BallastSlice {
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast-diskspace.BallastSlice {
 		t.Errorf("%d bytes of ballast on a full disk", n)
 	}
 	for i := range 6 {
@@ -264,16 +264,16 @@ func TestBallastMakesRoomForAStart(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MostBallast {
-		t.Errorf("%d bytes of ballast with room again", n)
+	if n := diskspace.Ballast(x.mem, "/a"); n != diskspace.MaxBallast {
+		t.Errorf("%d bytes of ballast with free space again", n)
 	}
 	if err := d.Close(context.Background(), 1); err != nil {
 		t.Error(err)
 	}
 }
 
-// A refusal for want of room is a full disk to whoever asks, and says what to do.
-func TestNoRoomIsAFullDisk(t *testing.T) {
+// A rejection at the reserve satisfies IsFull and has an actionable message.
+func TestReserveErrorIsDiskFull(t *testing.T) {
 	t.Parallel()
 	var err error = &StorageError{Dir: "/d", Op: "append", Err: &diskspace.FullError{Usable: 1, Reserve: 2}}
 	if !IsFull(err) || !errors.Is(err, syscall.ENOSPC) {

@@ -17,9 +17,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// peer is a scripted other end: answer is called for each request in order and returns the bytes to
-// send, or nil to send nothing.
-func peer(t *testing.T, answer func(h RequestHeader, body []byte) []byte) DialFunc {
+// peer returns a dialer for a scripted server. handle is called for each request and returns the bytes to send, or nil
+// for none.
+func peer(t *testing.T, handle func(h RequestHeader, body []byte) []byte) DialFunc {
 	t.Helper()
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -37,7 +37,7 @@ func peer(t *testing.T, answer func(h RequestHeader, body []byte) []byte) DialFu
 				if err != nil {
 					return
 				}
-				if out := answer(h, body); out != nil {
+				if out := handle(h, body); out != nil {
 					if _, err := theirs.Write(out); err != nil {
 						return
 					}
@@ -60,17 +60,17 @@ func apiVersions(version int16, code int16, keys ...kmsg.ApiVersionsResponseApiK
 	return resp
 }
 
-// The dialling end takes the highest common version, and falls back when ApiVersions itself is too new.
+// Dial picks the highest common version, and falls back if its ApiVersions version is unsupported.
 func TestDialNegotiates(t *testing.T) {
 	t.Parallel()
-	var asked []int16
+	var requested []int16
 	dial := peer(t, func(h RequestHeader, body []byte) []byte {
 		switch {
 		case h.Key == KeyApiVersions && h.Version > 2:
-			asked = append(asked, h.Version)
+			requested = append(requested, h.Version)
 			return respond(h, apiVersions(0, 35, kmsg.ApiVersionsResponseApiKey{ApiKey: 18, MaxVersion: 2}))
 		case h.Key == KeyApiVersions:
-			asked = append(asked, h.Version)
+			requested = append(requested, h.Version)
 			return respond(h, apiVersions(h.Version, 0, kmsg.ApiVersionsResponseApiKey{ApiKey: 3, MinVersion: 1, MaxVersion: 8}, kmsg.ApiVersionsResponseApiKey{ApiKey: 1, MinVersion: 19, MaxVersion: 20}))
 		default:
 			resp := kmsg.NewPtrMetadataResponse()
@@ -85,8 +85,8 @@ func TestDialNegotiates(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if len(asked) != 2 || asked[0] != 5 || asked[1] != 2 {
-		t.Fatalf("ApiVersions was asked in versions %v", asked)
+	if len(requested) != 2 || requested[0] != 5 || requested[1] != 2 {
+		t.Fatalf("ApiVersions was sent in versions %v", requested)
 	}
 	resp, err := c.Request(ctx, kmsg.NewPtrMetadataRequest())
 	if err != nil || resp.(*kmsg.MetadataResponse).ControllerID != 8 {
@@ -103,7 +103,7 @@ func TestDialNegotiates(t *testing.T) {
 	}
 }
 
-// withVersions answers ApiVersions with Metadata only and leaves the rest to next.
+// withVersions advertises only Metadata in ApiVersions and passes other requests to next.
 func withVersions(next func(h RequestHeader, body []byte) []byte) func(RequestHeader, []byte) []byte {
 	return func(h RequestHeader, body []byte) []byte {
 		if h.Key == KeyApiVersions {
@@ -113,7 +113,7 @@ func withVersions(next func(h RequestHeader, body []byte) []byte) func(RequestHe
 	}
 }
 
-// Concurrent requests each get their own answer.
+// Concurrent requests each get their own response.
 func TestConnPipelines(t *testing.T) {
 	t.Parallel()
 	dial := peer(t, withVersions(func(h RequestHeader, body []byte) []byte {
@@ -147,8 +147,8 @@ func TestConnPipelines(t *testing.T) {
 	wg.Wait()
 }
 
-// A request whose context ends gives up alone; its late answer is dropped and the next one is right.
-func TestConnOutlivesALateAnswer(t *testing.T) {
+// A canceled request does not affect the connection. Its late response is discarded.
+func TestConnSurvivesALateResponse(t *testing.T) {
 	t.Parallel()
 	held := make(chan struct{})
 	n := int32(0)
@@ -178,10 +178,10 @@ func TestConnOutlivesALateAnswer(t *testing.T) {
 	}
 }
 
-// Whatever nonsense the other end sends, waiting requests get an error and the connection ends.
-func TestConnEndsOnNonsense(t *testing.T) {
+// A malformed response fails pending requests and closes the connection.
+func TestConnClosesOnMalformedResponse(t *testing.T) {
 	t.Parallel()
-	for name, answer := range map[string]func(h RequestHeader) []byte{
+	for name, handle := range map[string]func(h RequestHeader) []byte{
 		"other correlation id": func(h RequestHeader) []byte {
 			h.CorrelationID++
 			return respond(h, kmsg.NewPtrMetadataResponse())
@@ -200,7 +200,7 @@ func TestConnEndsOnNonsense(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte { return answer(h) })), "peer", DialOptions{})
+			c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte { return handle(h) })), "peer", DialOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -213,7 +213,7 @@ func TestConnEndsOnNonsense(t *testing.T) {
 	}
 }
 
-// Close ends waiting requests with ErrConnClosed and leaves no goroutine.
+// Close fails pending requests with ErrConnClosed and leaks no goroutine.
 func TestConnClose(t *testing.T) {
 	t.Parallel()
 	arrived := make(chan struct{})
@@ -231,9 +231,8 @@ func TestConnClose(t *testing.T) {
 	}
 }
 
-// A peer that takes no more bytes holds a request no longer than its context, and the connection, on which a
-// request was cut short, has ended.
-func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
+// If the peer stops reading, a request fails at its deadline and the partial write closes the connection.
+func TestConnClosesOnWriteTimeout(t *testing.T) {
 	t.Parallel()
 	gate := make(chan struct{})
 	heartbeat := kmsg.NewApiVersionsResponseApiKey()
@@ -242,7 +241,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 		if h.Key == KeyApiVersions {
 			return respond(h, apiVersions(h.Version, 0, heartbeat))
 		}
-		<-gate // while it reads nothing, a pipe takes nothing
+		<-gate // writes to the pipe block while the peer is not reading
 		return nil
 	})
 	c, err := Dial(t.Context(), dial, "peer:1", DialOptions{})
@@ -253,7 +252,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 	defer close(gate)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	for tries := 0; ; tries++ { // the first is read, and has its peer stop reading; one that comes too late is not sent
+	for tries := 0; ; tries++ { // the first request stalls the peer; an expired one is not sent
 		failed := make(chan error, 1)
 		go func() {
 			_, err := c.Request(ctx, kmsg.NewPtrHeartbeatRequest())
@@ -262,7 +261,7 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 		select {
 		case err := <-failed:
 			if err == nil {
-				t.Error("a request was answered")
+				t.Error("a request got a response")
 			}
 		case <-time.After(5 * time.Second):
 			t.Fatal("a request outlived its context")
@@ -280,8 +279,8 @@ func TestConnGivesUpAPeerThatTakesNothing(t *testing.T) {
 	}
 }
 
-// Answers are read into the caller's room, which grows when it must; the answer to another request leaves it alone.
-func TestRequestIntoReusesRoom(t *testing.T) {
+// RequestInto reuses and grows the caller's buffer. Other requests do not touch it.
+func TestRequestIntoReusesBuffer(t *testing.T) {
 	t.Parallel()
 	ids := make(chan string, 1)
 	c, err := Dial(t.Context(), peer(t, withVersions(func(h RequestHeader, _ []byte) []byte {
@@ -291,20 +290,20 @@ func TestRequestIntoReusesRoom(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	ask := func(id string, room *[]byte) {
+	ask := func(id string, recvBuf *[]byte) {
 		t.Helper()
 		ids <- id
-		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), room); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
+		if resp, err := c.RequestInto(t.Context(), kmsg.NewPtrMetadataRequest(), recvBuf); err != nil || *resp.(*kmsg.MetadataResponse).ClusterID != id {
 			t.Fatalf("%+v, %v", resp, err)
 		}
 	}
-	var room []byte
-	ask("small", &room)
-	ask(strings.Repeat("large", 1000), &room)
-	grown := room
-	ask("again", &room)
+	var recvBuf []byte
+	ask("small", &recvBuf)
+	ask(strings.Repeat("large", 1000), &recvBuf)
+	grown := recvBuf
+	ask("again", &recvBuf)
 	ask("other", nil)
 	if !strings.Contains(string(grown), "again") {
-		t.Errorf("the room holds %q", grown[:30])
+		t.Errorf("the buffer holds %q", grown[:30])
 	}
 }

@@ -8,9 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The limits that fit a volume: small ones keep a hundredth and a twentieth, large ones no more than is of use, and what
-// was given is taken.
-func TestRoomLimitsFitTheVolume(t *testing.T) {
+// Default limits are 1% and 5% of the volume, capped on large volumes. Explicit limits are used as given.
+func TestDefaultLimitsScaleWithTheVolume(t *testing.T) {
 	t.Parallel()
 	const mib, tib = 1 << 20, 1 << 40
 	for _, c := range []struct {
@@ -26,18 +25,18 @@ func TestRoomLimitsFitTheVolume(t *testing.T) {
 		{Limits{100, 7}, 64 * mib, 100, 7},
 		{Limits{-1, -1}, 0, 0, 0},
 	} {
-		if got := c.given.on(c.total); got.Soft != c.soft || got.Reserve != c.reserve {
+		if got := c.given.resolve(c.total); got.Soft != c.soft || got.Reserve != c.reserve {
 			t.Errorf("%+v on %d: %+v, want soft %d, reserve %d", c.given, c.total, got, c.soft, c.reserve)
 		}
 	}
 }
 
-// TestE072_levels_of_the_ladder: samples in, level and forecast out: the warning comes before the soft limit, that before
-// the reserve, each is left a little above where it was entered, and freed space leads back by itself.
-func TestE072_levels_of_the_ladder(t *testing.T) {
+// TestE072_disk_space_levels: a filling volume passes through the warning, soft limit and reserve levels with the
+// expected forecast, and leaves each with hysteresis when space is freed.
+func TestE072_disk_space_levels(t *testing.T) {
 	t.Parallel()
 	type step struct {
-		seconds int // since the step before
+		seconds int // time since the previous step
 		free    int64
 		level   Level
 		left    time.Duration // -1: not known
@@ -47,7 +46,7 @@ func TestE072_levels_of_the_ladder(t *testing.T) {
 	for name, steps := range map[string][]step{
 		"constant": {{0, 5000, Plenty, unknown}, {60, 5000, Plenty, unknown}, {600, 5000, Plenty, unknown}},
 		"a burst is not believed before it has lasted": {{0, 1e6, Plenty, unknown}, {5, 1e6 - 500, Plenty, unknown},
-			{5, 1e6 - 1000, Plenty, unknown}}, // full in 9986 s, of which 10 s tell an hour
+			{5, 1e6 - 1000, Plenty, unknown}}, // full in 9986 s, beyond the reach of a 10 s window
 		"filling": {{0, 9000, Plenty, unknown}, {10, 8990, Plenty, unknown}, {10, 8400, Filling, 266666666666},
 			{10, 8400, Filling, 400 * time.Second}},
 		"slowly": {{0, 1e6, Plenty, unknown}, {600, 1e6 - 600, Plenty, unknown}}, // 11 days
@@ -77,8 +76,8 @@ func TestE072_levels_of_the_ladder(t *testing.T) {
 	}
 }
 
-// Without limits there is neither level nor slack to look for; a volume that is looked back on forgets what is old.
-func TestLadderForgets(t *testing.T) {
+// Zero limits never raise the level, and old samples leave the forecast window.
+func TestPolicyDropsOldSamples(t *testing.T) {
 	t.Parallel()
 	var l policy
 	now := time.UnixMilli(1_700_000_000_000)
@@ -95,20 +94,20 @@ func TestLadderForgets(t *testing.T) {
 		now = now.Add(forecastStep)
 		l.observe(now, Limits{}, 1<<41, free)
 	}
-	if pace, ok := l.pace(); !ok || pace != 0 || l.level != Plenty {
-		t.Errorf("after it stopped: %v %v %v", pace, ok, l.level)
+	if fillRate, ok := l.fillRate(); !ok || fillRate != 0 || l.level != Plenty {
+		t.Errorf("after it stopped: %v %v %v", fillRate, ok, l.level)
 	}
 }
 
-// Producers that are slowed down come ever closer to the reserve and ever slower; however they come, a wait is never
-// longer than longestThrottle, and together they write no faster than the rate while none of their waits is cut.
+// The throttled rate decays near the reserve. No delay exceeds maxThrottle, and writers stay within the rate unless a
+// delay is capped.
 func TestPacerHoldsTheRate(t *testing.T) {
 	t.Parallel()
 	l := policy{limits: Limits{Soft: 1 << 30, Reserve: 1 << 28}, level: SoftLimit}
 	last := math.Inf(1)
 	for free := int64(1 << 30); free > 0; free /= 2 {
 		rate, ok := l.rate(free)
-		if !ok || rate > last || rate < slowestRate {
+		if !ok || rate > last || rate < minRate {
 			t.Errorf("%d free: %v, %v", free, rate, ok)
 		}
 		last = rate
@@ -117,13 +116,13 @@ func TestPacerHoldsTheRate(t *testing.T) {
 		t.Error("slowed above the soft limit")
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		rate := rapid.Float64Range(slowestRate, 1e9).Draw(t, "rate")
+		rate := rapid.Float64Range(minRate, 1e9).Draw(t, "rate")
 		var p pacer
 		now, start, total := time.UnixMilli(1_700_000_000_000), time.UnixMilli(1_700_000_000_000), float64(0)
 		for range 100 {
 			n := rapid.Int64Range(1, int64(3*rate)).Draw(t, "bytes")
 			wait := p.took(n, rate, now)
-			if wait < 0 || wait > longestThrottle {
+			if wait < 0 || wait > maxThrottle {
 				t.Fatalf("wait of %v", wait)
 			}
 			total += float64(n)

@@ -14,41 +14,41 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// life is a long random life of a node: all of it follows from its seed.
-type life struct {
+// simulation is a long randomized run of one node, determined by its seed.
+type simulation struct {
 	*world
-	flush  int64 // flush.messages of every partition; 0: each has its own
+	flush  int64 // flush.messages of all partitions; 0 varies it
 	counts *histogram
 
 	faults    int
-	countdown int          // until the armed failure strikes, -1: none is armed
-	lasting   *vfs.Failure // what all operations end in that it fits
+	countdown int          // operations until the armed failure, or -1
+	lasting   *vfs.Failure // persistent failure of all applicable operations
 
-	aim    string // where the machine is to die, "" nowhere
-	aimAt  int    // at which operation of that kind
-	loss   vfs.Loss
-	struck *death
+	crashTarget string // class of operation to crash at, or ""
+	crashAt     int    // occurrence of that class to crash at
+	loss        vfs.Loss
+	struck      *crashImage
 
 	held []heldView
 }
 
-// death is what a crash in the middle of a step has left.
-type death struct {
+// crashImage is the state captured by a crash in the middle of a step.
+type crashImage struct {
 	mem   *vfs.Mem
 	parts []*part
 	at    vfs.Operation
 }
 
-// heldView is a reader that takes its time.
+// heldView simulates a slow reader.
 type heldView struct {
 	l    *log.Log
 	v    *log.View
 	crcs []uint32
 }
 
-func newLife(seed uint64, flush int64) *life {
-	k := &life{world: newWorld(seed), flush: flush, counts: newHistogram(), countdown: -1}
-	k.watch = k.see
+func newSimulation(seed uint64, flush int64) *simulation {
+	k := &simulation{world: newWorld(seed), flush: flush, counts: newHistogram(), countdown: -1}
+	k.watch = k.intercept
 	size := func() int32 { return int32(450 + k.rng.IntN(1500)) }
 	k.add("a", log.Config{SegmentBytes: size(), FlushMessages: 1, RetentionMs: 300000})
 	k.add("b", log.Config{SegmentBytes: size(), RetentionMs: 300000, RetentionBytes: 6000})
@@ -59,7 +59,7 @@ func newLife(seed uint64, flush int64) *life {
 	return k
 }
 
-func (k *life) add(topic string, c log.Config) *part {
+func (k *simulation) add(topic string, c log.Config) *part {
 	c.IndexIntervalBytes = int32(1 + k.rng.IntN(600))
 	c.FileDeleteDelayMs, c.MinCleanableRatio, c.DeleteRetentionMs = 20000, 0.01, 100000
 	if k.flush != 0 {
@@ -70,7 +70,7 @@ func (k *life) add(topic string, c log.Config) *part {
 	return p
 }
 
-// classOf says which kind of moment an operation is, for the aim.
+// classOf returns the crash target classes that o belongs to.
 func classOf(o vfs.Operation) (classes []string) {
 	if !changes(o.Kind) {
 		return nil
@@ -100,15 +100,15 @@ func classOf(o vfs.Operation) (classes []string) {
 	return append(classes, "anything")
 }
 
-// see decides what becomes of an operation.
-func (k *life) see(o vfs.Operation) *vfs.Failure {
-	if k.aim != "" && k.struck == nil && slices.Contains(classOf(o), k.aim) {
-		if k.aimAt--; k.aimAt < 0 {
-			k.counts.add(k.aim)
-			k.struck = &death{k.mem.CrashClone(k.loss, k.rng.Uint64()), k.snapshot(), o}
+// intercept decides whether an operation succeeds, fails or triggers a crash.
+func (k *simulation) intercept(o vfs.Operation) *vfs.Failure {
+	if k.crashTarget != "" && k.struck == nil && slices.Contains(classOf(o), k.crashTarget) {
+		if k.crashAt--; k.crashAt < 0 {
+			k.counts.add(k.crashTarget)
+			k.struck = &crashImage{k.mem.CrashClone(k.loss, k.rng.Uint64()), k.snapshot(), o}
 		}
 	}
-	if k.lasting != nil && (k.lasting.Err != syscall.ENOSPC || needsRoom(o.Kind)) {
+	if k.lasting != nil && (k.lasting.Err != syscall.ENOSPC || needsSpace(o.Kind)) {
 		k.faults++
 		return k.lasting
 	}
@@ -129,13 +129,13 @@ func (k *life) see(o vfs.Operation) *vfs.Failure {
 	return all[name]
 }
 
-func (k *life) chance(percent int) bool { return k.rng.IntN(100) < percent }
+func (k *simulation) chance(percent int) bool { return k.rng.IntN(100) < percent }
 
-// pick is a partition that the node has.
-func (k *life) pick() *part { return k.parts[k.rng.IntN(len(k.parts))] }
+// pick returns a random partition.
+func (k *simulation) pick() *part { return k.parts[k.rng.IntN(len(k.parts))] }
 
-// step does one random thing.
-func (k *life) step() error {
+// step performs one random action.
+func (k *simulation) step() error {
 	p := k.pick()
 	follower := p.tp.Topic == "e"
 	k.now = k.now.Add(time.Duration(k.rng.IntN(3000)) * time.Millisecond)
@@ -192,10 +192,10 @@ func (k *life) step() error {
 	}
 }
 
-func (k *life) flushOne(p *part) error { return k.world.flush(p) }
+func (k *simulation) flushOne(p *part) error { return k.world.flush(p) }
 
-// renew deletes a partition, and makes another one of that name once it is gone for sure.
-func (k *life) renew(p *part) error {
+// renew deletes a partition and recreates it once the deletion is durable.
+func (k *simulation) renew(p *part) error {
 	if !p.deleted {
 		return k.delete(p)
 	}
@@ -206,8 +206,8 @@ func (k *life) renew(p *part) error {
 	return k.create(n)
 }
 
-// hold has a reader keep what it sees, and lets the eldest go: its bytes must be what they were.
-func (k *life) hold(p *part) error {
+// hold takes a view, and releases the oldest one after checking that its bytes are unchanged.
+func (k *simulation) hold(p *part) error {
 	k.checking = true
 	defer func() { k.checking = false }()
 	if l, ok := k.log(p); ok && len(k.held) < 4 {
@@ -219,7 +219,7 @@ func (k *life) hold(p *part) error {
 		k.held = append(k.held, heldView{l, v, crcs(batches)})
 		return nil
 	}
-	return k.letGo()
+	return k.releaseView()
 }
 
 func crcs(batches []record.Batch) (out []uint32) {
@@ -229,7 +229,7 @@ func crcs(batches []record.Batch) (out []uint32) {
 	return out
 }
 
-func (k *life) letGo() error {
+func (k *simulation) releaseView() error {
 	if len(k.held) == 0 {
 		return nil
 	}
@@ -246,8 +246,8 @@ func (k *life) letGo() error {
 	return nil
 }
 
-// boot starts the node, however often that takes, and checks what is there.
-func (k *life) boot(loss vfs.Loss, faults bool) error {
+// boot starts the node, retrying until it succeeds, and verifies the logs.
+func (k *simulation) boot(loss vfs.Loss, faults bool) error {
 	k.held = nil
 	for try := 0; ; try++ {
 		k.lasting, k.countdown = nil, -1
@@ -258,8 +258,8 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 		if err != nil {
 			return err
 		}
-		if k.struck != nil { // it died while it started
-			k.takeOver()
+		if k.struck != nil { // crashed during startup
+			k.resumeFromCrash()
 			loss = k.loss
 			continue
 		}
@@ -280,11 +280,11 @@ func (k *life) boot(loss vfs.Loss, faults bool) error {
 			return err
 		}
 	}
-	return k.look()
+	return k.checkAll()
 }
 
-// allOpen says whether every log that the disk holds is open.
-func (k *life) allOpen() bool {
+// allOpen reports whether every log on disk is open.
+func (k *simulation) allOpen() bool {
 	for _, p := range k.parts {
 		if p.created && !p.deleted && !p.deleting {
 			if l, ok := k.dirs.Log(p.tp.Topic, p.tp.Partition); !ok || l.Err() != nil {
@@ -295,10 +295,10 @@ func (k *life) allOpen() bool {
 	return true
 }
 
-// takeOver goes on with what the crash has left.
-func (k *life) takeOver() {
+// resumeFromCrash switches to the captured crash image.
+func (k *simulation) resumeFromCrash() {
 	d := k.struck
-	k.struck, k.aim, k.held = nil, "", nil
+	k.struck, k.crashTarget, k.held = nil, "", nil
 	k.end()
 	k.mem, k.parts = d.mem, d.parts
 	for _, p := range k.parts {
@@ -306,16 +306,16 @@ func (k *life) takeOver() {
 	}
 }
 
-// broken says whether the directory has failed.
-func (k *life) broken() bool { return k.dirs == nil || len(k.dirs.Offline()) > 0 || !k.allOpen() }
+// broken reports whether the node needs a restart.
+func (k *simulation) broken() bool { return k.dirs == nil || len(k.dirs.Offline()) > 0 || !k.allOpen() }
 
-// reopen ends this life of the node in one way or another, and begins the next.
-func (k *life) reopen(faults bool) error {
+// reopen stops or crashes the node and restarts it.
+func (k *simulation) reopen(faults bool) error {
 	if k.chance(30) {
 		k.counts.add("clean stop")
 		k.stop()
 		if k.struck != nil {
-			k.takeOver()
+			k.resumeFromCrash()
 			return k.boot(k.loss, faults)
 		}
 		return k.boot(vfs.LoseNothing, faults)
@@ -326,8 +326,8 @@ func (k *life) reopen(faults bool) error {
 	return k.boot(loss, faults)
 }
 
-// run lives on until it has seen so many failures and steps.
-func (k *life) run(faults, steps int) error {
+// run continues until the given numbers of faults and steps are reached.
+func (k *simulation) run(faults, steps int) error {
 	if err := k.boot(vfs.LoseNothing, false); err != nil {
 		return err
 	}
@@ -339,15 +339,15 @@ func (k *life) run(faults, steps int) error {
 		if k.chance(40) {
 			k.drain()
 		}
-		if err == nil && n%lookEvery == 0 {
-			err = k.look()
+		if err == nil && n%checkEvery == 0 {
+			err = k.checkAll()
 		}
 		if err != nil {
 			return fmt.Errorf("step %d: %w", n, err)
 		}
 		switch {
 		case k.lasting != nil && k.lasting.Err == syscall.ENOSPC && k.chance(20):
-			k.lasting = nil // somebody made room
+			k.lasting = nil // disk space was freed
 		case k.broken() && k.chance(40), k.chance(2):
 			if err := k.reopen(faults > 0); err != nil {
 				return fmt.Errorf("step %d: %w", n, err)
@@ -356,7 +356,7 @@ func (k *life) run(faults, steps int) error {
 	}
 	k.lasting, k.countdown = nil, -1
 	for len(k.held) > 0 && !k.broken() {
-		if err := k.letGo(); err != nil {
+		if err := k.releaseView(); err != nil {
 			return err
 		}
 	}
@@ -364,5 +364,5 @@ func (k *life) run(faults, steps int) error {
 	return examine(k.mem.CrashClone(vfs.LoseSome, k.rng.Uint64()), parts, vfs.LoseSome, k.now)
 }
 
-// lookEvery is after how many steps everything is looked at.
-var lookEvery = 20
+// checkEvery is the number of steps between full checks.
+var checkEvery = 20
