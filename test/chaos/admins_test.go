@@ -20,9 +20,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// admins change topics, configs and quotas, each its own, and keep what must be there: the state after the last
-// acknowledged change. One whose outcome is unknown may or may not have happened, and may still happen late; what it was
-// about is left alone from then on, and may be in either state.
+// admins are workers that change disjoint topics, configs and quotas and track the expected state. A change with an
+// unknown outcome may still be applied late, so its resource is not changed again and may be in either state.
 type admins struct {
 	front  *node
 	cancel context.CancelFunc
@@ -39,15 +38,15 @@ type admins struct {
 	gate sync.RWMutex // held for writing while the workload pauses
 }
 
-// thing is a topic or a user with a quota.
+// resource is a topic or a user with a quota.
 type thing struct {
 	name string
-	may  []string // the states it may be in; more than one: its last change is of unknown outcome
+	may  []string // possible states; several if the last outcome is unknown
 }
 
 const absent = "absent"
 
-// errRefused is a change that certainly did not happen.
+// errRejected marks a change that was definitely not applied.
 var errRefused = errors.New("refused")
 
 func startAdmins(front *node, random *rand.Rand) *admins {
@@ -71,12 +70,12 @@ func (a *admins) stop() {
 func (a *admins) pause()  { a.gate.Lock() }
 func (a *admins) resume() { a.gate.Unlock() }
 
-// client asks once: a request that is sent again could be carried out again, after the next one.
+// client returns a client without retries, because a retry could be applied after the next request.
 func (a *admins) client() *kgo.Client {
 	return a.front.client(kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
 }
 
-// change makes one change of a thing: from the state it is in to another. It waits while the workload pauses.
+// change moves a resource to a new state. It blocks while the workload is paused.
 func (a *admins) change(ctx context.Context, kind string, t *thing, to string, do func(ctx context.Context) error) {
 	a.gate.RLock()
 	defer a.gate.RUnlock()
@@ -108,10 +107,10 @@ func (a *admins) change(ctx context.Context, kind string, t *thing, to string, d
 	}
 }
 
-// free says that a thing may be changed again.
+// free reports whether the resource may be changed again.
 func (t *thing) free() bool { return len(t.may) == 1 }
 
-// refusedIf turns errors by which a server says that it has not done anything into errRefused.
+// rejectedIf maps the given error codes to errRejected.
 func refusedIf(err error, codes ...*kerr.Error) error {
 	for _, code := range codes {
 		if errors.Is(err, code) {
@@ -121,7 +120,6 @@ func refusedIf(err error, codes ...*kerr.Error) error {
 	return err
 }
 
-// topicState is a topic in words.
 func topicState(partitions int, retention string) string {
 	return fmt.Sprintf("%d partitions, retention.ms %s", partitions, retention)
 }
@@ -220,7 +218,7 @@ func (a *admins) quotas(ctx context.Context, random *rand.Rand) {
 	}
 }
 
-// producers asks for producer ids, of which none may be given twice.
+// producers requests producer IDs and checks that they are unique.
 func (a *admins) producers(ctx context.Context) {
 	c := a.client()
 	for ctx.Err() == nil {
@@ -274,8 +272,8 @@ func (a *admins) totals() string {
 	return strings.Join(all, "; ")
 }
 
-// wrongAt holds what one broker shows against what must be, again until all is right or the time is up: a broker's image
-// may be a little behind.
+// wrongAt returns the differences between a broker's metadata and the expected state. It retries until the timeout
+// because the broker may lag.
 func (a *admins) wrongAt(addr string, within time.Duration) (wrong []string) {
 	deadline := time.Now().Add(within)
 	for {

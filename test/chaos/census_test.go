@@ -18,8 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// census holds what producers were promised and what consumers were shown against the files of every replica. The files are
-// read with franz-go's decoder, not with ours. Safe for concurrent use.
+// audit compares acknowledged and consumed records with the files of every replica, which it decodes with franz-go. It
+// is safe for concurrent use.
 type census struct {
 	ledger *ledger
 
@@ -31,10 +31,10 @@ type census struct {
 type consumed struct {
 	shown   map[int64]identity
 	skipped map[int64]string // by which group
-	next    map[string]int64 // of each group: the offset after the highest that it was shown
+	next    map[string]int64 // by group: highest consumed offset + 1
 }
 
-// identity tells a record from any other that could be at its offset.
+// identity distinguishes records written at the same offset.
 type identity struct {
 	key   string
 	epoch int32
@@ -66,8 +66,7 @@ func (c *census) view(tp topicPartition) *consumed {
 	return c.views[tp]
 }
 
-// saw notes the records of one partition that a member of a group got in one fetch. After a rebalance they may begin with
-// some that the group has had.
+// saw records one partition's records from a group member's fetch. They may repeat earlier ones after a rebalance.
 func (c *census) saw(group string, records []*kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,7 +109,7 @@ func (c *census) awaitEnd(t *testing.T, group string, topics ...string) {
 	}
 }
 
-// take reads the disks of nodes that have stopped, and fails the test for all that is wrong.
+// take checks the logs of stopped nodes and reports every violation.
 func (c *census) take(t *testing.T, nodes []*node) {
 	t.Helper()
 	c.mu.Lock()
@@ -155,8 +154,8 @@ func (c *census) take(t *testing.T, nodes []*node) {
 	}
 }
 
-// checkReplica holds a log against the keys that were acknowledged, against what consumers were shown, and against the
-// records known from other replicas, to which it adds its own.
+// checkReplica compares a log with the acknowledged keys, the consumed records and the other replicas, and adds its
+// records to known.
 func (c *census) checkReplica(name string, tp topicPartition, log replicaLog, promised map[int64]string, known map[int64]identity) {
 	for offset, key := range promised {
 		if log.records[offset].key != key && !log.compacted(tp, offset, key) {
@@ -173,14 +172,14 @@ func (c *census) checkReplica(name string, tp topicPartition, log replicaLog, pr
 			c.ledger.fault("%s offset %d: %v here, %v elsewhere", name, offset, r, other)
 		}
 		known[offset] = r
-		// Only the transactional producer gives up on a record: any other without an acknowledgement is a second copy.
+		// Only the transactional producer abandons records. Any other unacknowledged record is a duplicate.
 		if _, ok := promised[offset]; !ok && tp.Topic != transactionalTopic {
 			c.ledger.fault("%s offset %d: %v was not acknowledged there", name, offset, r)
 		}
 	}
 }
 
-// compacted says whether the record of a key is gone from an offset, and a later one has taken its place.
+// compacted reports whether the record at offset was removed in favor of a later one with the same key.
 func (l replicaLog) compacted(tp topicPartition, offset int64, key string) bool {
 	_, there := l.records[offset]
 	return tp.Topic == compactedTopic && !there && l.latest[key] > offset
@@ -191,7 +190,7 @@ func (c *census) readReplica(t *testing.T, dir string) replicaLog {
 	t.Helper()
 	log := replicaLog{records: map[int64]identity{}, hidden: map[int64]string{}, latest: map[string]int64{}}
 	open := map[int64][]int64{} // the offsets of each producer's open transaction
-	least := map[string]int{}   // what the next number of each producer must be at least
+	least := map[string]int{}   // minimum next number, by producer
 	segments, _ := filepath.Glob(filepath.Join(dir, "*.log"))
 	decompressor := kgo.DefaultDecompressor()
 	for _, segment := range segments {

@@ -26,9 +26,9 @@ import (
 type cluster struct {
 	t       *testing.T
 	nodes   []*node
-	front   *node // no process: its clients reach whoever is there
+	front   *node // has no process; creates clients for the whole cluster
 	network *network
-	disks   []string // of each node: a file system of its own
+	disks   []string // one file system per node
 	repairs []func() // what heal has to undo
 }
 
@@ -106,8 +106,8 @@ func (c *cluster) awaitReady(nodes ...*node) {
 	}
 }
 
-// settled waits until every node says the same: that all are there, and that every partition of the topics (of all, if none
-// is named) has a leader and all its replicas in sync.
+// settled waits until all nodes agree that every broker is live and that every partition of the topics (default: all)
+// has a leader and a full ISR.
 func (c *cluster) settled(when string, topics ...string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
@@ -130,7 +130,7 @@ func (c *cluster) settled(when string, topics ...string) {
 	}
 }
 
-// leadersAt is who leads the partitions of the topics in which epoch, as one node has it, or what is not well there.
+// leadersAt returns the leaders and leader epochs known to node i, or an error if the cluster is unhealthy.
 func (c *cluster) leadersAt(ctx context.Context, i int, topics []string) (string, error) {
 	client, broker, err := pinned(c.nodes[i].addr())
 	if err != nil {
@@ -208,7 +208,7 @@ func (c *cluster) command(args []string) string {
 	}
 }
 
-// finish stops all nodes cleanly and looks at what they leave on disk.
+// finish stops all nodes cleanly and verifies their data directories.
 func (c *cluster) finish() {
 	c.t.Helper()
 	for i, n := range c.nodes {
@@ -219,7 +219,7 @@ func (c *cluster) finish() {
 	}
 }
 
-// active is the node that leads the quorum as far as it can be told, else any.
+// active returns the active controller, or any node if it is unknown.
 func (c *cluster) active() int {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
@@ -230,7 +230,7 @@ func (c *cluster) active() int {
 	return 0
 }
 
-// pinned is a client that asks one broker only.
+// pinned returns a client that sends requests to one broker only.
 func pinned(addr string) (*kgo.Client, *kgo.Broker, error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.RequestRetries(0))
 	if err != nil {

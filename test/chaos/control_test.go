@@ -57,7 +57,7 @@ func runbook(t *testing.T, heading string, words map[string]string) (commands []
 	return commands
 }
 
-// voters is who votes, by node id, and the directory each votes with.
+// voters returns the directory ID of each voter by node ID.
 func (c *cluster) voters() map[string]string {
 	c.t.Helper()
 	voters := map[string]string{}
@@ -69,10 +69,9 @@ func (c *cluster) voters() map[string]string {
 	return voters
 }
 
-// TestAdminUnderFire: three nodes under an admin workload (topics, partitions, configs, quotas, producer ids) are killed
-// with -9, stopped and continued, cut off from each other whole and one way, and one of them loses its disk: no change that
-// was acknowledged is lost or undone, none happens that nobody asked for, no producer id is given twice, every broker comes
-// to show the same, and what is left on the disks is in order.
+// TestAdminUnderFire: three nodes under an admin workload (topics, partitions, configs, quotas, producer IDs) are
+// killed, paused and partitioned, and one loses its disk. No acknowledged change is lost, no unrequested change
+// appears, producer IDs are unique, brokers converge, and the logs verify.
 func TestAdminUnderFire(t *testing.T) {
 	rounds := 6
 	if v := os.Getenv("ROUNDS"); v != "" {

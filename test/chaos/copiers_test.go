@@ -121,7 +121,7 @@ func (a *application) kill() {
 	}
 }
 
-// pause lets time pass, and says whether ctx has outlived it.
+// pause sleeps for d and reports whether ctx is still live.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():

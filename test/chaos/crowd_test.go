@@ -24,24 +24,23 @@ import (
 const (
 	idleConnections   = 10_000
 	activeConnections = 1_000
-	// perConnection is the most resident memory that a connection which does nothing may cost, and perActive one
-	// that asks now and then.
+	// perConnection and perActive are the RSS limits in bytes per idle and per active connection.
 	perConnection = 16 << 10
 	perActive     = 64 << 10
 )
 
-// crowdEnv makes this binary, started again, a crowd of clients that connect to the address it holds.
+// crowdEnv holds a broker address. If it is set, the test binary runs as a connection load generator.
 const crowdEnv = "STELE_CHAOS_CROWD"
 
-// crowdReport is what the other process says at the end.
+// crowdReport is the load generator's final result.
 type crowdReport struct {
 	Answers int64
 	Errors  int64
-	First   string // of the errors
+	First   string // first error
 }
 
-// beCrowd connects the idle ones, and after a line on standard input the active ones, who ask until standard input
-// ends. It returns the status to exit with.
+// beCrowd opens the idle connections and, after a line on stdin, the active ones, which send requests until stdin
+// closes. It returns the exit status.
 func beCrowd(addr string) int {
 	var idle []net.Conn
 	for range idleConnections {
@@ -89,7 +88,7 @@ func beCrowd(addr string) int {
 	return 0
 }
 
-// beActive asks about twice a second: for metadata, the last offset, a write, and records.
+// beActive sends about two requests a second: Metadata, ListOffsets, Produce and Fetch.
 func beActive(addr string, i int, stop *atomic.Bool) (answers int64, err error) {
 	c, err := probe.Dial(addr, 30*time.Second)
 	if err != nil {
@@ -129,7 +128,7 @@ func listEnd(topic string) *kmsg.ListOffsetsRequest {
 	return req
 }
 
-// fetchOf asks for at least minBytes from an offset of partition 0, waiting for them as long as it says.
+// fetchOf builds a Fetch request for partition 0.
 func fetchOf(topic string, offset int64, maxBytes int32, wait time.Duration, minBytes int32) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.Version, req.MaxBytes, req.MinBytes, req.MaxWaitMillis, req.SessionEpoch = 12, maxBytes, minBytes, int32(wait.Milliseconds()), -1
@@ -139,8 +138,8 @@ func fetchOf(topic string, offset int64, maxBytes int32, wait time.Duration, min
 	return req
 }
 
-// TestCrowd: 10,000 connections that do nothing and 1,000 that do, from another process: each costs little memory,
-// nobody is refused, and another client is served as before.
+// TestCrowd: 10,000 idle and 1,000 active connections use little memory each, none is rejected, and another client is
+// unaffected.
 func TestCrowd(t *testing.T) {
 	n := newNode(t)
 	n.start()

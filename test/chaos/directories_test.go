@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dirOf waits for the directory, of those given, that a partition is made in.
+// dirOf waits until a partition is created in one of dirs and returns that directory.
 func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
@@ -30,7 +30,7 @@ func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
 	return ""
 }
 
-// untilRefused writes to a partition until that fails, and returns the error: a volume that has gone is met when a file is
+// untilRejected produces until a write fails and returns the error. A missing volume is detected only when a file is
 // opened on it.
 func (f *filler) untilRefused(topic string, partition int32) error {
 	f.t.Helper()
@@ -43,10 +43,9 @@ func (f *filler) untilRefused(topic string, partition int32) error {
 	return nil
 }
 
-// TestS064_a_volume_goes_the_rest_serves: the volume of one of two log directories is unmounted under the node. Its
-// partitions answer KAFKA_STORAGE_ERROR, then have no leader; the rest serves on, new partitions go elsewhere, the command
-// line says what is offline. A restart without the volume serves the rest and takes no empty directory for the lost one.
-// When the last log directory goes, the process ends and says why.
+// TestS064_other_directories_survive_a_lost_volume: when one of two log directories is unmounted, its partitions return
+// KAFKA_STORAGE_ERROR and then lose their leader. The others stay available, new partitions avoid the directory, and
+// the CLI reports it offline. A restart does not mistake the empty mount point for the lost directory.
 func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "replica.high.watermark.checkpoint.interval.ms=100000")
@@ -113,7 +112,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	n.kill()
 }
 
-// checkLog reads a partition's log back: what was acknowledged in it is there.
+// checkLog verifies that a partition contains every acknowledged record.
 func checkLog(t *testing.T, n *node, l *ledger, partition int32) {
 	t.Helper()
 	if err := readOnce(n, "logs", partition); err != nil {
@@ -121,7 +120,8 @@ func checkLog(t *testing.T, n *node, l *ledger, partition int32) {
 	}
 }
 
-// TestS064_the_last_log_directory_goes: with no log directory left the process ends with an error that names it.
+// TestS064_exits_without_a_log_directory: when the last log directory is lost, the process exits with an error that
+// names it.
 func TestS064_the_last_log_directory_goes(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")
@@ -148,8 +148,8 @@ func TestS064_the_last_log_directory_goes(t *testing.T) {
 	}
 }
 
-// TestTheMetadataDirectoryGoes: the volume of the metadata log, which holds no partition, is unmounted under the node. Without it
-// the node can neither vote nor follow: the process ends within seconds, with status 1 and an error that names the directory.
+// TestTheMetadataDirectoryGoes: when the metadata log's volume is unmounted, the process exits within seconds with
+// status 1 and an error that names the directory.
 func TestTheMetadataDirectoryGoes(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/bench/probe"
 )
 
-// smallDisk mounts a file system of so many MiB on a new directory.
+// smallDisk mounts a file system of mib MiB on a new directory.
 func smallDisk(t *testing.T, mib int) string {
 	t.Helper()
 	dir := filepath.Join(folder(t), "disk")
@@ -37,14 +37,14 @@ func smallDisk(t *testing.T, mib int) string {
 	return dir
 }
 
-// keepDisk copies what a failed test left before the mount goes.
+// keepDisk saves a failed test's files before the unmount.
 func keepDisk(dir string) {
 	if err := os.CopyFS(dir+"-kept", os.DirFS(dir)); err != nil {
 		fmt.Println("disk not kept:", err)
 	}
 }
 
-// fill takes all that is left of the file system under dir, and returns the file that holds it.
+// fill creates a file that uses all free space under dir and returns its path.
 func fill(t *testing.T, dir string) string {
 	t.Helper()
 	name := filepath.Join(dir, "filler")
@@ -83,7 +83,7 @@ func (f *filler) write(topic string, partition int32, size int) error {
 	key := fmt.Sprintf("full-%06d", f.next)
 	f.next++
 	offset, err := f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
-	// A topic is there a moment after its creation was answered, as in Kafka.
+	// As in Kafka, a topic becomes usable shortly after the CreateTopics response.
 	for deadline := time.Now().Add(2 * time.Second); errors.Is(err, kerr.UnknownTopicOrPartition) && time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 		offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
@@ -105,7 +105,7 @@ func (f *filler) untilFull(topic string, size, most int) error {
 	return nil
 }
 
-// untilWritable writes until a write succeeds: a disk that has space again is noticed by itself.
+// untilWritable produces until a write succeeds.
 func (f *filler) untilWritable(when, topic string) {
 	f.t.Helper()
 	var err error
@@ -118,10 +118,9 @@ func (f *filler) untilWritable(when, topic string) {
 	f.t.Fatalf("%s: writes did not come back: %v\n%s", when, err, f.n.log())
 }
 
-// TestFullDisk: when the disk is full a write gets KAFKA_STORAGE_ERROR, the process lives, reads go on, space made
-// free brings writes back without a restart, and after one every offset is there and every acknowledged record
-// once; also when the process is killed while the disk is full, and when it starts on a full one. No reserve is kept, so
-// that it is the disk that refuses.
+// TestFullDisk: on a full disk, writes fail with KAFKA_STORAGE_ERROR while reads continue, and resume once space is
+// freed. No acknowledged record is lost or duplicated, even if the node is killed or started on the full disk. The
+// reserve is disabled so that writes hit ENOSPC.
 func TestFullDisk(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1", "offsets.topic.num.partitions=2",
@@ -188,8 +187,8 @@ func TestFullDisk(t *testing.T) {
 	t.Logf("%d records acknowledged around a disk that was full three times", len(ledger.records))
 }
 
-// TestFullDiskUnderClients: clients of every kind meet a disk that fills and is freed again and again; nothing
-// acknowledged is lost or doubled.
+// TestFullDiskUnderClients: no acknowledged record is lost or duplicated while the disk is repeatedly filled and freed
+// under load.
 func TestFullDiskUnderClients(t *testing.T) {
 	disk := smallDisk(t, 160)
 	n := newNode(t, "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",

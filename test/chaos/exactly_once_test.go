@@ -24,7 +24,7 @@ const (
 	countsTopic = "counts"
 )
 
-// outputTopics are the word count's, and the copies, named by their clients.
+// outputTopics are the word count's output and one topic per copier client.
 var outputTopics = []string{countsTopic, "java", "librdkafka", "franz-go"}
 
 // TestExactlyOnce: Kafka Streams counts the words of a topic, and the Java client, librdkafka and franz-go copy it, all in
@@ -56,7 +56,7 @@ func TestExactlyOnce(t *testing.T) {
 		}
 	}, func(ctx context.Context) {
 		for order, n := turns.Perm(len(apps)), 0; pause(ctx, time.Duration(2000+turns.IntN(8000))*time.Millisecond); n++ {
-			// Streams has its state to restore after a kill: killed as often as the others, it would hardly ever be at work.
+			// Streams restores its state after each kill, so it is killed less often to let it make progress.
 			if a, turn := apps[order[n%len(apps)]], n/len(apps); a.name != "streams" || turn%3 == 1 {
 				a.kill()
 			}
@@ -92,7 +92,7 @@ func background(t *testing.T, jobs ...func(context.Context)) (stop func()) {
 	}
 }
 
-// A lineWriter writes the input: each line has a word of its own, and two that others have too.
+// A lineWriter produces the input. Each line has one unique word and two shared ones.
 type lineWriter struct {
 	t      *testing.T
 	client *kgo.Client
@@ -112,7 +112,7 @@ func (w *lineWriter) write(lines int) {
 	}
 }
 
-// An output is what a read_committed consumer has got of the applications.
+// An output is the applications' output as seen by a read_committed consumer.
 type output struct {
 	*cluster
 	client          *kgo.Client
@@ -130,7 +130,7 @@ func newOutput(c *cluster) *output {
 	return o
 }
 
-// read takes what comes in a while.
+// read consumes for the given duration.
 func (o *output) read(while time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), while)
 	defer cancel()
@@ -139,7 +139,7 @@ func (o *output) read(while time.Duration) {
 	}
 }
 
-// letResume gives the applications a while to commit again: faults are to meet transactions.
+// letResume gives the applications time to commit again, so that the next fault hits running transactions.
 func (o *output) letResume() {
 	o.read(time.Second)
 	before := maps.Clone(o.commits)
@@ -149,7 +149,7 @@ func (o *output) letResume() {
 	}
 }
 
-// take fails at once for a line that comes again, and for a count that does not rise.
+// take fails the test on a duplicate line or a count that does not increase.
 func (o *output) take(r *kgo.Record) {
 	o.positions[topicPartition{r.Topic, r.Partition}] = r.Offset + 1
 	if r.Attrs.IsControl() {
@@ -162,7 +162,7 @@ func (o *output) take(r *kgo.Record) {
 	}
 	n := 1
 	if r.Topic == countsTopic {
-		n, _ = strconv.Atoi(string(r.Value)) // what is no number does not rise
+		n, _ = strconv.Atoi(string(r.Value)) // 0 on error, which fails the check
 	}
 	if n <= o.seen[r.Topic][string(r.Key)] {
 		o.t.Fatalf("%s-%d at offset %d: %q (%q) again, of producer %d in epoch %d", r.Topic, r.Partition, r.Offset, r.Key, r.Value, r.ProducerID, r.ProducerEpoch)
@@ -170,7 +170,7 @@ func (o *output) take(r *kgo.Record) {
 	o.seen[r.Topic][string(r.Key)] = n
 }
 
-// await reads until nothing is wrong.
+// await consumes until wrong returns nil.
 func (o *output) await(when string, wrong func() error) {
 	o.t.Helper()
 	began := time.Now()
@@ -183,7 +183,7 @@ func (o *output) await(when string, wrong func() error) {
 	o.t.Logf("%s: complete in %v", when, time.Since(began).Round(time.Second))
 }
 
-// equals is the census: it says how the output differs from what the lines must lead to.
+// equals returns an error if the output does not match the input lines.
 func (o *output) equals(lines []string) error {
 	copied, counted := map[string]int{}, map[string]int{}
 	for _, line := range lines {
@@ -211,7 +211,7 @@ func (o *output) equals(lines []string) error {
 	return errors.Join(errs...)
 }
 
-// atEnd says where the reader has not reached the high watermark, as it cannot behind an open transaction.
+// atEnd returns an error if the consumer is below a high watermark, as it is behind an open transaction.
 func (o *output) atEnd() error {
 	ends, err := kadm.NewClient(o.client).ListEndOffsets(o.t.Context(), outputTopics...)
 	ends.Each(func(end kadm.ListedOffset) {

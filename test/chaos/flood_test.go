@@ -20,23 +20,23 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// harmed is the 99th percentile of a write and its read from which on another client was not let alone. It is no
-// figure of merit: these tests share their two cores with the attack.
+// maxBystanderP99 bounds a well-behaved client's p99 produce-to-consume latency. It is generous because the client
+// shares CPUs with the attack.
 const harmed = 3 * time.Second
 
-// An attack is what many clients do at once for a while.
+// An attack is an operation that many clients repeat concurrently.
 type attack struct {
 	name  string
 	conns int
 	for_  time.Duration
-	// once is done again and again by each; it gets a number that none has had before.
+	// once performs the operation. Each call gets a unique number.
 	once func(n *node, turn int64) error
-	// most is what it may add to the resident memory, in bytes.
+	// most is the allowed RSS growth in bytes.
 	most  int64
-	times int64 // at most so often, 0 for as long as there is time
+	times int64 // maximum number of calls; 0 is unlimited
 }
 
-// TestFloods: what clients may make a node remember is bounded by settings, and others are served meanwhile.
+// TestFloods: client-created state is bounded, and other clients are served during a flood.
 func TestFloods(t *testing.T) {
 	n := newNode(t, "num.partitions=1", "producer.id.max.count=50000", "max.incremental.fetch.session.cache.bytes=16777216")
 	n.start()
@@ -45,7 +45,7 @@ func TestFloods(t *testing.T) {
 	for _, a := range []attack{
 		{"fetch sessions", 20, 4 * time.Second, floodSession, aboveIdle, 0},
 		{"producer ids", 4, 6 * time.Second, floodProducers, aboveIdle, 0},
-		{"topics by Metadata", 8, 4 * time.Second, floodTopics, aboveIdle, 1200}, // each topic that is made stays, and takes memory
+		{"topics by Metadata", 8, 4 * time.Second, floodTopics, aboveIdle, 1200}, // created topics keep using memory
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			before := n.settled(500 * time.Millisecond)
@@ -107,7 +107,7 @@ func (n *node) fill(topic string, count, size int) {
 	}
 }
 
-// ask sends one request on a connection of its own and gives the answer.
+// request sends req on a new connection and returns the response.
 func (n *node) ask(req kmsg.Request) (kmsg.Response, error) {
 	c, err := probe.Dial(n.addr(), 10*time.Second)
 	if err != nil {
@@ -150,7 +150,7 @@ func floodSession(n *node, turn int64) error {
 	return err
 }
 
-// floodProducers writes as fifty producers at once, each new, again and again.
+// floodProducers produces with fifty new producer IDs at a time.
 func floodProducers(n *node, turn int64) error {
 	c, err := probe.Dial(n.addr(), 10*time.Second)
 	if err != nil {
@@ -180,7 +180,7 @@ func floodProducers(n *node, turn int64) error {
 	return nil
 }
 
-// floodTopics makes ten topics by asking for their metadata.
+// floodTopics auto-creates ten topics with a Metadata request.
 func floodTopics(n *node, turn int64) error {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Version, req.AllowAutoTopicCreation = 7, true

@@ -14,13 +14,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hurt is a fault of a cluster, which lasts until heal. It gets the nodes in a random order.
+// fault is a failure that lasts until heal. It receives the nodes in random order.
 type hurt struct {
 	name string
 	do   func(c *cluster, order []int)
 }
 
-// hurts are the faults of processes and of the network.
+// nodeFaults are the process and network faults.
 var hurts = []hurt{
 	{"kill one", func(c *cluster, order []int) { c.crash(order[0]) }},
 	{"kill two", func(c *cluster, order []int) { c.crash(order[:2]...) }},
@@ -43,21 +43,19 @@ var hurts = []hurt{
 	{"lose the answers of one", func(c *cluster, order []int) { c.loseAnswers(order[0]) }},
 }
 
-// diskHurts are the faults of disks.
 var diskHurts = []hurt{
 	{"fill one disk", func(c *cluster, order []int) { c.fillDisk(order[0]) }},
 	{"fill two disks", func(c *cluster, order []int) { c.fillDisk(order[0]); c.fillDisk(order[1]) }},
 }
 
-// suffer does a hurt and lets it last: half of the time for longer than a session.
+// inject applies a fault and waits, half of the time for longer than a broker session.
 func (c *cluster) suffer(h hurt, random *rand.Rand) {
 	h.do(c, random.Perm(len(c.nodes)))
 	<-time.After(time.Duration(200+random.IntN(6000)) * time.Millisecond)
 }
 
-// underFire hurts the cluster round by round for a time: each of the faults in turn, in a random order, and in every third
-// round two of them, the second while the first lasts. After each round it heals the cluster, waits until the topics are in
-// sync, and calls check.
+// runFaults injects the faults in random order, one per round and two overlapping in every third round. After each
+// round it heals the cluster, waits until the topics are in sync, and calls check.
 func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hurt, topics []string, check func(when string)) {
 	c.t.Helper()
 	var deck []int
@@ -86,7 +84,7 @@ func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hu
 	c.t.Logf("%d rounds in %v: %v", round, time.Since(began).Round(time.Second), done)
 }
 
-// fireTime is how long a test keeps its cluster under fire: FIRE, or what is usual for it.
+// faultDuration returns the duration in FIRE, or usual if it is unset.
 func fireTime(t *testing.T, usual time.Duration) time.Duration {
 	v := os.Getenv("FIRE")
 	if v == "" {
@@ -99,7 +97,7 @@ func fireTime(t *testing.T, usual time.Duration) time.Duration {
 	return length
 }
 
-// heal undoes all hurts, and starts the nodes that were killed. A node that has ended by itself fails the test.
+// heal removes all faults and restarts killed nodes. An unexpected node exit fails the test.
 func (c *cluster) heal() {
 	c.t.Helper()
 	for _, repair := range slices.Backward(c.repairs) {
@@ -145,7 +143,7 @@ func (c *cluster) cutFrom(i int, others ...int) {
 // requests that the node has executed.
 func (c *cluster) loseAnswers(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
 
-// fillDisk leaves a node not one free byte. The disk is shrunk first, so that there is little to fill.
+// fillDisk uses up a node's disk space, shrinking the disk first to save time.
 func (c *cluster) fillDisk(i int) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(c.disks[i], &stat); err != nil {

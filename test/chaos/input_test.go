@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	idleMost  = 60 << 20  // resident bytes of a node that does nothing
-	aboveIdle = 128 << 20 // that bad input may add
+	idleMost  = 60 << 20  // RSS limit of an idle node
+	aboveIdle = 128 << 20 // RSS growth allowed under bad input
 )
 
-// TestMemoryUnderBadInput: a header that claims 2 GiB, 40 bytes that claim 2^31 items, a valid 20 MB body that would
-// decode to hundreds of MB: refused or held back, at most 128 MB above idle, and other clients go on unharmed.
+// TestMemoryUnderBadInput: a 2 GiB frame size, 40-byte requests with 2^31 elements, and a valid 20 MB body that decodes
+// to hundreds of MB are rejected or throttled. RSS grows by at most 128 MB and other clients are unaffected.
 func TestMemoryUnderBadInput(t *testing.T) {
 	n := newNode(t)
 	n.start()
@@ -97,7 +97,7 @@ func TestMemoryUnderBadInput(t *testing.T) {
 	}
 }
 
-// spit sends frames on a connection of its own and waits, for a little, for what comes back: anything, or the end.
+// sendRaw sends frames on a new connection and waits briefly for a response or EOF.
 func (n *node) spit(frames ...[]byte) error {
 	conn, err := net.Dial("tcp", n.addr())
 	if err != nil {
@@ -109,7 +109,7 @@ func (n *node) spit(frames ...[]byte) error {
 	}
 	for _, f := range frames {
 		if _, err := conn.Write(f); err != nil {
-			return nil // refused before all was sent
+			return nil // the broker closed the connection
 		}
 	}
 	_, err = io.Copy(io.Discard, conn)
@@ -140,8 +140,7 @@ func framed(b []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)
 }
 
-// hugeCounts are requests of 40 bytes, of every API and of several versions, in which every byte that could be a
-// count says as many as there can be.
+// hugeCounts returns 40-byte requests for every API in which every possible length field is at its maximum.
 func hugeCounts(i int) (frames [][]byte) {
 	key := int16(i)
 	req := kmsg.RequestForKey(key)
@@ -194,17 +193,17 @@ func halfProduce(size int) []byte {
 	return f[:len(f)/2]
 }
 
-// bystander writes and reads all the time.
+// bystander is a well-behaved client that produces and consumes continuously.
 type bystander struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 	count  atomic.Int64
 	worst  time.Duration
-	all    []time.Duration // of each write and read
+	all    []time.Duration // round-trip latencies
 	err    error
 }
 
-// pace is how fast a bystander was served.
+// pace summarizes a bystander's latencies.
 type pace struct {
 	served   int
 	p50, p99 time.Duration
@@ -215,7 +214,7 @@ func (p pace) String() string {
 	return fmt.Sprintf("%d times, p50 %v, p99 %v, worst %v", p.served, p.p50.Round(10*time.Microsecond), p.p99.Round(10*time.Microsecond), p.worst.Round(10*time.Microsecond))
 }
 
-// mustStop ends the bystander, who must have been served.
+// mustStop stops the bystander and fails the test if it was not served.
 func (by *bystander) mustStop(t *testing.T) pace {
 	t.Helper()
 	served, worst, err := by.stop()

@@ -16,8 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// judge holds a ledger against what the broker has. It remembers what it read, so that each judgement reads what
-// is new and, again, the overlap before it, where a crash can have done harm.
+// checker compares a history with the broker's state. Each check reads the new records and rereads the tail that a
+// crash could have damaged.
 type judge struct {
 	t      *testing.T
 	node   *node
@@ -25,10 +25,10 @@ type judge struct {
 	topics []string
 	logs   map[topicPartition]*seenLog
 	epochs map[topicPartition]int32
-	// generations are those of the groups that have one member, as they were last seen stable.
+	// generations holds the last stable generation of each single-member group.
 	generations   map[string]string
-	carried, lost int // how many of them were the same after a restart, and how many not
-	// also says what else is wrong, nil: nothing more is looked at.
+	carried, lost int // generations that did and did not survive a restart
+	// also is an optional extra check that returns violations.
 	also func(context.Context) []string
 }
 
@@ -36,7 +36,7 @@ type judge struct {
 type seenLog struct {
 	keys   []string // "" for an offset without a record
 	epochs []int32
-	once   map[string]int64 // offsets of the records that may be there once only
+	once   map[string]int64 // offsets of records that must not be duplicated
 	end    int64
 }
 
@@ -47,7 +47,7 @@ func newJudge(t *testing.T, n *node, l *ledger, topics ...string) *judge {
 	return &judge{t: t, node: n, ledger: l, topics: topics, logs: map[topicPartition]*seenLog{}, epochs: map[topicPartition]int32{}, generations: map[string]string{}}
 }
 
-// judge checks every promise; whole reads all logs from their beginning.
+// check verifies the history. If whole is set, it rereads all logs from the start.
 func (j *judge) judge(when string, whole bool) {
 	j.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
@@ -55,7 +55,7 @@ func (j *judge) judge(when string, whole bool) {
 	records, commits, faults := j.ledger.promises()
 	var wrong []string
 	wrong = append(wrong, faults...)
-	c := j.node.client(kgo.RequestRetries(1000)) // the elections that a fault has caused may come after its end
+	c := j.node.client(kgo.RequestRetries(1000)) // elections may continue after a fault ends
 	defer c.Close()
 	admin := kadm.NewClient(c)
 	wrong = append(wrong, j.leaderEpochs(ctx, admin)...)
@@ -76,7 +76,7 @@ func (j *judge) judge(when string, whole bool) {
 	j.t.Fatalf("%s: %s%s\nthe broker said:\n%s", when, strings.Join(wrong[:min(20, len(wrong))], "\n"), more, j.node.log())
 }
 
-// leaderEpochs: the epoch of a partition's leader never falls.
+// leaderEpochs checks that leader epochs never decrease.
 func (j *judge) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong []string) {
 	m, err := admin.Metadata(ctx, j.topics...)
 	if err != nil {
@@ -92,7 +92,7 @@ func (j *judge) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong []s
 	return wrong
 }
 
-// read brings the logs up to what the broker has now.
+// read fetches each partition up to its current end.
 func (j *judge) read(ctx context.Context, admin *kadm.Client, whole bool) (wrong []string) {
 	starts, err := listed(ctx, j.topics, admin.ListStartOffsets)
 	if err != nil {
@@ -164,8 +164,8 @@ func (j *judge) read(ctx context.Context, admin *kadm.Client, whole bool) (wrong
 	return wrong
 }
 
-// listed asks for offsets until nothing retriable is wrong: a leader that was just elected does not know its high watermark
-// yet, and one that was just killed may still be named.
+// listed retries ListOffsets on retriable errors: a new leader may not know its high watermark yet, and metadata may
+// name a dead one.
 func listed[O interface{ Error() error }](ctx context.Context, topics []string, list func(context.Context, ...string) (O, error)) (O, error) {
 	for {
 		offsets, err := list(ctx, topics...)
@@ -212,12 +212,12 @@ func (s *seenLog) add(r *kgo.Record) (wrong []string) {
 	return wrong
 }
 
-// acknowledged: every record that was acknowledged is where the answer said.
+// acknowledged checks that every acknowledged record is at the offset in its response.
 func (j *judge) acknowledged(records []acked) (wrong []string) {
 	for _, r := range records {
 		seen := j.logs[r.topicPartition]
 		switch {
-		case r.Topic == compactedTopic || r.Topic == transactionalTopic: // these have gaps, and are left to the census
+		case r.Topic == compactedTopic || r.Topic == transactionalTopic: // have gaps; the audit checks them
 		case seen == nil:
 			wrong = append(wrong, fmt.Sprintf("%s-%d was not read", r.Topic, r.Partition))
 		case r.Offset < 0:
@@ -235,7 +235,7 @@ func (j *judge) acknowledged(records []acked) (wrong []string) {
 	return wrong
 }
 
-// offsets: no group's offset is behind what the group was told is stored, and each has the epoch it came with.
+// offsets checks that no committed offset is behind an acknowledged commit, and that each kept its leader epoch.
 func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit) (wrong []string) {
 	for group, promised := range commits {
 		stored, err := listed(ctx, nil, func(ctx context.Context, _ ...string) (kadm.OffsetResponses, error) {
@@ -261,7 +261,7 @@ func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[str
 	return wrong
 }
 
-// membership counts whether members could carry on as who they were: a restart should cost a group nothing.
+// membership counts the groups that survived a restart without a rebalance.
 func (j *judge) membership(ctx context.Context, admin *kadm.Client) {
 	for i := 1; i < 4; i++ {
 		group := fmt.Sprintf("group-%d", i)

@@ -15,24 +15,24 @@ import (
 	"time"
 )
 
-// kill is one death in the loop.
+// kill describes one iteration of the kill loop.
 type kill struct {
 	Point   string        // the failpoint, "" for a moment at random
 	Fired   bool          // the process died at its failpoint
 	Restart time.Duration // from exec to the first acknowledged write after it
 }
 
-// points are the failpoints that a load passes.
+// points are the failpoints that the workload reaches.
 var points = []string{
 	"log-roll", "log-append-written", "checkpoint-tmp-written", "checkpoint-renamed", "rename-before", "rename-after",
 	"producer-snapshot-part", "producer-snapshot-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed", "epoch-assigned",
 	"swap-rename", "swap-decided",
 }
 
-// swapPoints are those at which the cleaner is putting what it wrote in the place of what it read.
+// swapPoints are the failpoints in the log cleaner's segment swap.
 var swapPoints = []string{"cleaned-written", "swap-rename", "swap-decided", "swap-retire", "swap-retired", "swap-done"}
 
-// hitsOf is among how many hits of a point the one that kills is chosen: a swap renames and retires file by file.
+// hitsOf returns the range from which the fatal hit of a failpoint is chosen. A swap hits some once per file.
 func hitsOf(point string) int {
 	if point == "swap-rename" || point == "swap-retire" {
 		return 8
@@ -43,7 +43,7 @@ func hitsOf(point string) int {
 const (
 	killCount    = 20
 	killsAtPoint = 8
-	fastRestart  = time.Second // of the median
+	fastRestart  = time.Second // limit for the median
 	slowRestart  = 5 * time.Second
 )
 
@@ -54,12 +54,12 @@ func TestKillLoop(t *testing.T) {
 	killLoop(t, killCount, killsAtPoint, fastRestart, points)
 }
 
-// flushedPoints are the failpoints at which a log is half way from one state to another.
+// flushedPoints are the failpoints in the middle of a log state change.
 var flushedPoints = append([]string{"log-roll", "checkpoint-tmp-written", "checkpoint-renamed", "rename-before", "rename-after", "log-append-written",
 	"producer-snapshot-part", "producer-snapshot-renamed", "epoch-assigned"}, swapPoints...)
 
-// TestE073_kills_with_flush: the same with flush.messages=1 and segments that roll several times a second, KILLS times (25
-// unless it says otherwise), at least half of them at rolls, checkpoints, renames and the cleaner's swaps.
+// TestE073_kills_with_flush: no acknowledged record is lost in a kill loop with flush.messages=1 and rapid segment
+// rolls. At least half of the KILLS kills (default 25) hit rolls, checkpoints, renames or cleaner swaps.
 func TestE073_kills_with_flush(t *testing.T) {
 	kills := 25
 	if text := os.Getenv("KILLS"); text != "" {
@@ -73,12 +73,12 @@ func TestE073_kills_with_flush(t *testing.T) {
 	for len(plan) < kills*4/5 {
 		plan = append(plan, flushedPoints[len(plan)%len(flushedPoints)])
 	}
-	// Its segments pile up by thousands, and each start opens them.
+	// Restarts are slow because each opens thousands of segments.
 	killLoop(t, kills, kills/2, slowRestart, plan, "log.flush.interval.messages=1", "log.roll.ms=300")
 }
 
-// killLoop kills a node under load so many times, at the points of plan or, where those are fewer, at random; at least
-// atPoint times it must have died at one.
+// killLoop repeatedly kills a node under load, at the planned failpoints and otherwise at random. At least atPoint
+// failpoints must fire.
 func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, planned []string, settings ...string) {
 	random, ledger := source(t), newLedger()
 	n := newNode(t, append([]string{
@@ -110,7 +110,7 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	for i := range plan {
 		k := kill{Point: plan[i]}
 		armed := filepath.Join(n.dir, fmt.Sprintf("armed-%d", i))
-		n.kill() // the run that this one replaces; in the first round the one that made the topics
+		n.kill() // the previous process
 		began := time.Now()
 		n.start(fmt.Sprintf("STELE_FAILPOINT=%s:%d@%s", k.Point, 1+random.IntN(hitsOf(k.Point)), armed))
 		key := fmt.Sprintf("probe-%d", i)
@@ -165,7 +165,7 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	report(t, ledger, load, atPoint, medianRestart)
 }
 
-// dieWhileStarting kills a process at a failpoint that its start passes, if it does, beside the kills that count.
+// dieWhileStarting adds an uncounted kill during startup, if startup reaches the failpoint.
 func dieWhileStarting(t *testing.T, n *node, point string, hit int) {
 	n.start(fmt.Sprintf("STELE_FAILPOINT=%s:%d", point, hit))
 	if _, _, err := n.firstAck("probe", "probe-starting"); err != nil && !n.killed() {
@@ -213,8 +213,8 @@ func report(t *testing.T, l *ledger, o *load, atPoint int, medianRestart time.Du
 	}
 }
 
-// othersWork says whether the machine is so busy with other things that one slow restart says nothing: this test by
-// itself keeps the load under 3 for each processor.
+// machineBusy reports whether other load makes restart times meaningless. This test alone keeps the load average below
+// 3 per CPU.
 func othersWork() bool {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

@@ -32,7 +32,7 @@ type reader struct {
 	done   chan struct{}
 }
 
-// startReader begins; a read that fails or gives nothing is kept.
+// startReader starts a reader that records failed and empty reads.
 func startReader(n *node, topic string) *reader {
 	r := &reader{stop: make(chan struct{}), done: make(chan struct{})}
 	go func() {
@@ -79,7 +79,7 @@ func readOnce(n *node, topic string, partition int32) error {
 	return nil
 }
 
-// end stops the reader and says what went wrong.
+// end stops the reader and reports its failures.
 func (r *reader) end(t *testing.T, n *node) {
 	t.Helper()
 	close(r.stop)
@@ -89,7 +89,7 @@ func (r *reader) end(t *testing.T, n *node) {
 	}
 }
 
-// roomOf asks the command line how full the node's directories are.
+// diskSpaceOf returns a directory's disk space level and growing topics from the CLI.
 func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) {
 	t.Helper()
 	out, err := exec.Command(stele, "cluster", "describe", "-o", "json", "-b", n.addr()).Output()
@@ -124,11 +124,10 @@ func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) 
 	return "", nil
 }
 
-// TestE072_disk_ladder: the disk of one of two log directories is filled and freed three times, under load, each time by
-// other means. Writes there get KAFKA_STORAGE_ERROR while a reserve is left, reads never stop, the other directory,
-// deletes and offset commits go on, the command line says which topic fills the disk, writes come back by themselves, and
-// at the end all that was acknowledged is there once. Then the node is killed, all of the disk is taken from outside,
-// and the node starts all the same.
+// TestE072_disk_space_policy: when one of two log directories fills to its reserve, writes to it fail with
+// KAFKA_STORAGE_ERROR while reads, deletes, offset commits and the other directory keep working. The CLI names the
+// growing topic. Writes resume after space is freed in each of three ways, with no loss or duplicates. The node also
+// starts on a completely full disk.
 func TestE072_disk_ladder(t *testing.T) {
 	disk := smallDisk(t, 64)
 	const reserve = 4 << 20
@@ -204,7 +203,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			}
 		case 2:
 			external = fillTo(t, disk, reserve-1<<20)
-			time.Sleep(1500 * time.Millisecond) // a look at the volume is due
+			time.Sleep(1500 * time.Millisecond) // wait for the next free-space check
 			err = f.write("logs", logs, 2<<10)
 		}
 		if !errors.Is(err, kerr.KafkaStorageError) {
@@ -248,7 +247,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			}
 		}
 		f.untilWritable(fmt.Sprintf("round %d, %s", round, kind), "logs")
-		// Writes are back as soon as there is room for one; the next round begins when all of it is free.
+		// Writes resume early, so wait until all the space is free before the next round.
 		for deadline := time.Now().Add(20 * time.Second); freeOn(t, disk) < 40<<20; time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("round %d: %d bytes are free after %s\n%s", round, freeOn(t, disk), kind, n.log())
@@ -295,8 +294,8 @@ func TestE072_disk_ladder(t *testing.T) {
 	}
 }
 
-// TestSoftLimitSlowsProducers: below the soft limit producers are told to wait, and the disk fills far slower than they
-// could fill it; what retention allows goes at once, and then they are as fast as before.
+// TestSoftLimitSlowsProducers: below the soft limit producers are throttled and retention runs immediately. Throttling
+// ends once space is freed.
 func TestSoftLimitSlowsProducers(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000", "log.retention.check.interval.ms=600000",
@@ -365,7 +364,7 @@ func commitOf(topic string, partition int32, at int64) kadm.Offsets {
 	return o
 }
 
-// mustReady waits until the node answers requests.
+// mustReady waits until the node serves requests.
 func (n *node) mustReady() {
 	n.t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
@@ -377,7 +376,7 @@ func (n *node) mustReady() {
 	n.t.Fatalf("not ready\n%s", n.log())
 }
 
-// fillTo leaves so many bytes of the file system under dir, and returns the file that takes the rest.
+// fillTo creates a file that leaves left bytes free under dir and returns its path.
 func fillTo(t *testing.T, dir string, left int64) string {
 	t.Helper()
 	name := fill(t, dir)

@@ -18,36 +18,35 @@ type topicPartition struct {
 	Partition int32
 }
 
-// acked is one record that a producer was told is stored. Offset is -1 when the answer was that it had been
-// stored before.
+// acked is an acknowledged record. Offset is -1 if the response reported a duplicate.
 type acked struct {
 	topicPartition
 	Offset int64
 	Key    string
 }
 
-// commit is a position that a group was told is stored.
+// commit is an acknowledged offset commit.
 type commit struct {
 	Offset int64
 	Epoch  int32
 }
 
-// groupOffset is an offset of a partition as one group has it.
+// groupOffset identifies a group's offset in a partition.
 type groupOffset struct {
 	group string
 	topicPartition
 	offset int64
 }
 
-// ledger is what the broker has promised so far. Safe for concurrent use.
+// history holds all acknowledged writes and commits. It is safe for concurrent use.
 type ledger struct {
 	mu      sync.Mutex
 	records []acked
 	commits map[string]map[topicPartition]commit
-	faults  []string // what clients were told that must not happen
+	faults  []string // violations seen by clients
 	kills   []kill
-	// late are the commits that may be stored after a higher one: those without an answer, which a cut link may still
-	// deliver, and those of a member that reads again from there.
+	// late holds commits that may be applied after a higher one: unacknowledged ones that the network may still
+	// deliver, and those of a member that rereads from there.
 	late map[groupOffset]bool
 }
 
@@ -61,7 +60,7 @@ func (l *ledger) acknowledged(r acked) {
 	l.mu.Unlock()
 }
 
-// committing notes a commit that is about to cross a network which may hold it back.
+// committing records a commit that the network may delay.
 func (l *ledger) committing(at groupOffset) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,7 +91,7 @@ func (l *ledger) fault(format string, args ...any) {
 	l.mu.Unlock()
 }
 
-// promises is a copy of the ledger at one moment: what comes later is judged later.
+// snapshot returns a copy of the history.
 func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -103,7 +102,7 @@ func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []st
 	return l.records[:len(l.records):len(l.records)], commits, slices.Clone(l.faults)
 }
 
-// keep writes the history where a failure can be studied.
+// keep saves the history for debugging.
 func (l *ledger) keep(path string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -123,8 +122,7 @@ func (l *ledger) keep(path string) {
 	}
 }
 
-// valueOf is the value that belongs to a key, so that a reader knows a record which was changed on the way. Half of
-// it can be compressed.
+// valueOf derives a half-compressible value from a key, so that readers can detect corruption.
 func valueOf(key string, size int) []byte {
 	h := fnv.New64a()
 	h.Write([]byte(key))

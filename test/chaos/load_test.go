@@ -20,10 +20,10 @@ import (
 // idempotentPrefix begins the keys of records that must be stored at most once.
 const idempotentPrefix = "once-"
 
-// bufferedRecords is how many records a producer has without an answer at most.
+// bufferedRecords limits a producer's unacknowledged records.
 const bufferedRecords = 400
 
-// load is what clients do while the broker dies under them.
+// load is the client workload that runs during faults.
 type load struct {
 	ledger  *ledger
 	wg      sync.WaitGroup
@@ -32,7 +32,7 @@ type load struct {
 	writes  atomic.Int64
 	reads   atomic.Int64
 	pace    time.Duration // between two bursts of a producer
-	census  *census       // what consumers are shown; nil for one node
+	census  *census       // tracks consumed records; nil for a single node
 }
 
 // startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and go.
@@ -54,7 +54,7 @@ func newLoad(l *ledger, pace time.Duration) *load {
 	return o
 }
 
-// startProducers starts 8 producers, so many of them idempotent, and a client that creates and deletes topics.
+// startProducers starts 8 producers, the given number idempotent, and a client that creates and deletes topics.
 func (o *load) startProducers(n *node, idempotent int, topics []string) {
 	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
 	for i := range 8 {
@@ -68,7 +68,7 @@ func (o *load) startProducers(n *node, idempotent int, topics []string) {
 		} else {
 			options = append(options, kgo.DisableIdempotentWrite(), kgo.MaxProduceRequestsInflightPerBroker(3))
 			if len(n.seeds) == 0 && i%2 == 1 {
-				options = append(options, kgo.RequiredAcks(kgo.LeaderAck())) // one node: the leader's word is everybody's
+				options = append(options, kgo.RequiredAcks(kgo.LeaderAck())) // equals acks=all on one node
 			}
 			prefix = "some-"
 		}
@@ -79,7 +79,7 @@ func (o *load) startProducers(n *node, idempotent int, topics []string) {
 	o.goes(func() { o.churn(churn) })
 }
 
-// groupMember reads what is committed of the topics, from their start if its group has no offsets.
+// groupMember returns a read_committed group consumer that resets to the earliest offset.
 func groupMember(n *node, group string, topics []string) *kgo.Client {
 	return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
@@ -93,7 +93,7 @@ func (o *load) startGroups(n *node, topics []string) {
 		c := groupMember(n, group, topics)
 		o.goes(func() { o.consume(o.stopped, c, group) })
 	}
-	// The first group has a second member that comes and goes, so that rebalances are cut by kills too.
+	// A second member keeps joining and leaving the first group, so that kills also interrupt rebalances.
 	o.goes(func() {
 		for o.stopped.Err() == nil {
 			stay, leave := context.WithTimeout(o.stopped, 3*time.Second)
@@ -113,7 +113,7 @@ func (o *load) goes(f func()) {
 	}()
 }
 
-// produce writes six records at each pace until it is stopped, then waits for the last answers.
+// produce writes six records per interval until stopped, then waits for outstanding responses.
 func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 	tick := time.NewTicker(o.pace)
 	defer tick.Stop()
@@ -148,8 +148,8 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 	}
 }
 
-// consume reads as a member of a group until ctx ends, commits as it goes, and notes what was acknowledged. No partition
-// is taken from it between a read and its commit.
+// consume polls and commits until ctx ends, recording acknowledged commits. Rebalances are blocked between a poll and
+// its commit.
 func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 	tick := time.NewTicker(o.pace)
 	defer tick.Stop()

@@ -96,7 +96,7 @@ func runInNamespaces() int {
 	return 0
 }
 
-// source is the randomness of one test: the same for the same seed, whatever other tests run.
+// source returns a seeded random source that is independent of other tests.
 func source(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, c := range t.Name() {
@@ -105,7 +105,7 @@ func source(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, h))
 }
 
-// folder is a directory of this test inside scratch; it goes when the test has passed.
+// folder returns a scratch directory that is removed if the test passes.
 func folder(t *testing.T) string {
 	dir, err := os.MkdirTemp(scratch, filepath.Base(t.Name())+"-")
 	if err != nil {

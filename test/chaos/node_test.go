@@ -29,8 +29,8 @@ type node struct {
 	host     string
 	port     int
 	settings []string
-	wrap     []string // what runs the process, with its arguments appended; nil: nothing
-	seeds    []string // where clients begin, if not at this node alone
+	wrap     []string // optional command prefix
+	seeds    []string // bootstrap addresses; defaults to this node
 
 	starts           int
 	*harness.Process // the latest process; nil before the first start
@@ -89,7 +89,7 @@ func (n *node) exited() <-chan struct{} {
 	return n.Done
 }
 
-// killed says how a process that has ended did so: by SIGKILL, or (false) by itself.
+// killed reports whether the exited process died of SIGKILL.
 func (n *node) killed() bool {
 	status, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus)
 	return ok && status.Signaled() && status.Signal() == syscall.SIGKILL
@@ -105,7 +105,7 @@ func (n *node) mustRun() {
 	}
 }
 
-// log is the end of what the last process said.
+// log returns the tail of the latest process's log.
 func (n *node) log() string {
 	if n.Process == nil {
 		return "(see the logs of the cluster's nodes)"
@@ -130,7 +130,7 @@ func (n *node) stop() {
 		n.t.Fatalf("the process did not stop within 30 s\n%s", n.log())
 	}
 	if how, ok := n.Cmd.ProcessState.Sys().(syscall.WaitStatus); ok && how.Signaled() && how.Signal() == syscall.SIGTERM && strings.TrimSpace(n.log()) == "" {
-		return // it had just been started, and did not listen yet
+		return // signaled too soon after starting
 	}
 	if code := n.Cmd.ProcessState.ExitCode(); code != 0 {
 		n.t.Fatalf("a stop by SIGTERM ended with status %d\n%s", code, n.log())
@@ -167,7 +167,7 @@ func (n *node) client(options ...kgo.Opt) *kgo.Client {
 	return c
 }
 
-// settled is the resident memory after a while in which nothing was asked of the node.
+// settled returns the node's RSS after an idle period.
 func (n *node) settled(wait time.Duration) int64 {
 	n.t.Helper()
 	time.Sleep(wait)

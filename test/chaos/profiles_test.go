@@ -20,26 +20,26 @@ import (
 // profilesTopic is compacted while the node is being killed.
 const profilesTopic = "profiles"
 
-// profileKeys are so few that the cleaner always has something to take out.
+// profileKeys is small so that the cleaner always has records to remove.
 const profileKeys = 60
 
-// version is one value of a key: the counter in it, and where the answer said that it is.
+// version is the counter and acknowledged position of one value of a key.
 type version struct {
 	tp      topicPartition
 	counter int
 	offset  int64
 }
 
-// profiles writes a compacted topic and holds what it reads against what was acknowledged: of each key the last value that
-// was acknowledged, or a later one, whatever the cleaner was doing when the node died. Safe for concurrent use.
+// profiles writes a compacted topic and checks that each key has its last acknowledged value or a later one. It is safe
+// for concurrent use.
 type profiles struct {
 	t *testing.T
 	n *node
 
 	mu    sync.Mutex
 	acked map[string]version
-	ends  map[topicPartition]int64 // behind the last acknowledged record
-	// gone counts the offsets without a record that were seen: what the cleaner took out.
+	ends  map[topicPartition]int64 // last acknowledged offset + 1
+	// gone counts the offsets removed by the cleaner.
 	gone int
 }
 
@@ -57,7 +57,7 @@ func newProfiles(t *testing.T, n *node) *profiles {
 	return p
 }
 
-// write gives keys new values by turns until the load stops, then waits for the last answers.
+// write updates the keys in turn until the load stops, then waits for outstanding responses.
 func (p *profiles) write(o *load) {
 	c := p.n.client(kgo.RequiredAcks(kgo.AllISRAcks()), kgo.StopProducerOnDataLossDetected(), kgo.MaxBufferedRecords(200), kgo.UnknownTopicRetries(-1), kgo.ProducerBatchMaxBytes(16<<10))
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -88,7 +88,7 @@ func (p *profiles) write(o *load) {
 	}
 }
 
-// profileOf is the value that a key has at a counter; counterOf reads it, and says whether all of it is there.
+// profileOf encodes a key's value for a counter. counterOf decodes and validates it.
 func profileOf(key string, counter int) []byte {
 	return valueOf(fmt.Sprintf("%s#%d#", key, counter), 150+counter*41%900)
 }
@@ -113,7 +113,7 @@ func (p *profiles) acknowledged(r *kgo.Record) {
 	p.ends[tp] = max(p.ends[tp], r.Offset+1)
 }
 
-// wrong reads the whole topic and says which promises it breaks.
+// wrong reads the whole topic and returns the violations.
 func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	p.mu.Lock()
 	acked, promised := maps.Clone(p.acked), maps.Clone(p.ends)
@@ -148,7 +148,7 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 		fetches.EachError(func(topic string, partition int32, err error) {
 			wrong = append(wrong, fmt.Sprintf("%s-%d: reading back: %v", topic, partition, err))
 		})
-		// The cleaner may take out a value that is yet to be read, for one that was written after the reading began.
+		// The cleaner may remove an unread value in favor of one written after this read began.
 		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
 			if tp := (topicPartition{p.Topic, p.Partition}); left[tp] > 0 {
 				left[tp] = max(left[tp], p.HighWatermark)
@@ -171,7 +171,7 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 			}
 			found[key] = version{tp, counter, r.Offset}
 			if r.Offset+1 >= left[tp] {
-				delete(left, tp) // the last record of a log is never taken out
+				delete(left, tp) // a log's last record is never removed
 			}
 		})
 		if len(wrong) > 50 {
@@ -190,14 +190,14 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	return wrong
 }
 
-// taken is how many records the cleaner was seen to have taken out.
+// taken returns the number of records seen to be compacted away.
 func (p *profiles) taken() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.gone
 }
 
-// verify has the command line look at what a cleanly stopped node has left.
+// verify runs `stele log verify` on a cleanly stopped node.
 func verify(t *testing.T, n *node) {
 	t.Helper()
 	if out, err := exec.Command(stele, "log", "verify", n.data).CombinedOutput(); err != nil {

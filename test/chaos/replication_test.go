@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// The topics in which a consumer meets gaps.
+// Topics with offset gaps.
 const (
 	compactedTopic     = "balances"
 	transactionalTopic = "payments"
@@ -36,7 +36,8 @@ func TestReplicationUnderFire(t *testing.T) {
 	topics := []string{"orders", "clicks", compactedTopic, transactionalTopic}
 	gapless, written, withGaps := topics[:2], topics[:3], topics[2:]
 	createTopics(t, c.front, 3, 3, topics...)
-	// A replica cannot know the retry of a batch that was compacted away before it read it: the lag outlasts every fault.
+	// A replica cannot deduplicate a batch that was compacted before it fetched it, so the compaction lag exceeds every
+	// fault.
 	length := fireTime(t, 70*time.Second)
 	lag := fmt.Sprint("min.compaction.lag.ms=", min(max(length/2, 50*time.Second), 90*time.Second).Milliseconds())
 	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact", lag})
@@ -57,7 +58,7 @@ func TestReplicationUnderFire(t *testing.T) {
 	c.underFire(random, length, slices.Concat(hurts, diskHurts), all, func(when string) { judge.judge(when, false) })
 
 	writers.cancel()
-	// The groups keep ahead of the cleaner. One that begins now reads what it has left.
+	// The other groups stay ahead of the cleaner. A new group reads the compacted log.
 	late := groupMember(c.front, "late", withGaps)
 	readers.goes(func() { readers.consume(readers.stopped, late, "late") })
 	census.awaitEnd(t, "late", compactedTopic)
@@ -91,7 +92,7 @@ func (o *load) commitAndAbort(n *node) {
 func (o *load) payment(c *kgo.Client, key string, end kgo.TransactionEndTry) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	defer context.AfterFunc(ctx, c.Close)() // a record that was sent once is not given up otherwise
+	defer context.AfterFunc(ctx, c.Close)() // the only way to abandon an in-flight record
 	if err := c.BeginTransaction(); err != nil {
 		return err
 	}

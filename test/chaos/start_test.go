@@ -43,8 +43,8 @@ func listing(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// refused starts the node and wants one line on standard error that names each of want, status 1, and nothing
-// changed under the watched directory.
+// expectStartFailure starts the node and expects exit status 1, one stderr line containing each of want, and no change
+// under watched.
 func refused(t *testing.T, n *node, watched string, want ...string) {
 	t.Helper()
 	before := listing(t, watched)
@@ -98,8 +98,8 @@ func rewrite(t *testing.T, n *node, old, new string) {
 	}
 }
 
-// TestStartRefusals: a data directory that is locked, of another cluster or node, newer, unreadable, not ours, or on a
-// full disk: one clear line, exit status 1, nothing changed on disk.
+// TestStartRefusals: startup fails with one clear line and status 1, and changes nothing, if the data directory is
+// locked, foreign, of another cluster or node, too new, unreadable or full.
 func TestStartRefusals(t *testing.T) {
 	t.Run("locked", func(t *testing.T) {
 		n := newNode(t)
@@ -107,7 +107,7 @@ func TestStartRefusals(t *testing.T) {
 		n.mustAck("probe", "probe-1")
 		second := newNode(t)
 		second.data = n.data
-		// The running node's own files move on by themselves; what names the directory does not.
+		// Watch only an idle partition, because the running node changes its other files.
 		refused(t, second, filepath.Join(n.data, "probe-0"), n.data, "lock")
 		n.mustAck("probe", "probe-2")
 		n.stop()
@@ -210,8 +210,7 @@ func write(t *testing.T, name, text string) {
 	}
 }
 
-// TestKilledWhileFormatting: a kill at any rename, checkpoint or write of the first start leaves a directory that the
-// next start takes.
+// TestKilledWhileFormatting: a node starts after being killed at any rename, checkpoint or write of its first start.
 func TestKilledWhileFormatting(t *testing.T) {
 	for _, point := range []string{"rename-before", "rename-after", "checkpoint-tmp-written", "checkpoint-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed", "log-append-written", "log-roll", "epoch-assigned"} {
 		for hit := 1; ; hit++ {

@@ -12,10 +12,9 @@ import (
 	"time"
 )
 
-// TestStarvedNodesAreNotFenced: three nodes with default timeouts serve clients on a machine whose cores are all taken. A
-// broker that is slow is not dead: each leads some partitions, and none of those gets a new leader epoch.
+// TestStarvedNodesAreNotFenced: with default timeouts, CPU starvation causes no leader epoch change.
 //
-// BURNERS=n is how many threads spin beside them, four for each core by default; 0 suits a machine that has a load of its own.
+// BURNERS is the number of spinning threads (default: four per core). Use 0 on a machine that is already busy.
 func TestStarvedNodesAreNotFenced(t *testing.T) {
 	burners, err := strconv.Atoi(cmp.Or(os.Getenv("BURNERS"), fmt.Sprint(4*runtime.NumCPU())))
 	if err != nil {
@@ -57,7 +56,7 @@ func TestStarvedNodesAreNotFenced(t *testing.T) {
 	c.finish()
 }
 
-// watchCores returns a function that tells which share of the time since, from 0 to 1, the machine's cores were at work.
+// watchCores returns a function that reports CPU utilization, from 0 to 1, since the call.
 func watchCores(t *testing.T) func() float64 {
 	read := func() (busy, all float64) {
 		var user, nice, system, idle, waiting float64

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// burden is what a node's connections cost it.
+// usage is a node's resource usage.
 type burden struct {
 	descriptors, goroutines int
 	resident                int64
@@ -29,7 +29,7 @@ func (b burden) String() string {
 
 var goroutineTotal = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
-// burden looks at the process, and asks its HTTP listener for goroutines.
+// usage samples the process, and gets the goroutine count from its HTTP listener.
 func (n *node) burden(httpPort int) burden {
 	n.t.Helper()
 	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid()))
@@ -58,8 +58,8 @@ func (n *node) burden(httpPort int) burden {
 	return burden{len(fds), goroutines, resident}
 }
 
-// Clients that close half of their connection or reset it with a fetch parked, that send half a frame and fall silent,
-// or that never read a large answer: after connections.max.idle.ms, and a little, nothing of them is left.
+// All resources of a connection are released soon after connections.max.idle.ms if the client half-closes or resets it
+// during a delayed fetch, sends half a frame, or never reads a large response.
 func TestB058_broken_and_vanished_clients(t *testing.T) {
 	port := harness.FreePort(t)
 	n := newNode(t, "connections.max.idle.ms=5000", fmt.Sprintf("http.listen=127.0.0.1:%d", port))
@@ -67,13 +67,13 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	n.mustAck("probe", "probe-1")
 	n.createTopic("large", 1)
 	n.fill("large", 6, 900_000)
-	n.settled(6 * time.Second) // what filled it is idle by now
+	n.settled(6 * time.Second) // let the setup connections go idle
 	before := n.burden(port)
 	if err := probe.ResetPeak(n.pid()); err != nil {
 		t.Fatal(err)
 	}
 
-	parked := frameOf(fetchOf("probe", 1, 1<<20, 30*time.Second, 1<<20)) // more than there will be
+	parked := frameOf(fetchOf("probe", 1, 1<<20, 30*time.Second, 1<<20)) // never satisfied
 	unread := frameOf(fetchOf("large", 0, 5<<20, 0, 1))
 	open := func(count int, frame []byte) (conns []*net.TCPConn) {
 		for range count {
@@ -99,7 +99,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	}
 	begun := time.Now()
 	var after burden
-	// The bystander's connections and those that look are among what is counted.
+	// The counts include the bystander's and the monitoring connections.
 	gone := func(b burden) bool {
 		return b.descriptors <= before.descriptors+20 && b.goroutines <= before.goroutines+60
 	}

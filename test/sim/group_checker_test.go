@@ -9,15 +9,14 @@ import (
 	"github.com/stelelog/stele/internal/group"
 )
 
-// A checker looks after every event whether the promises hold:
-//
-//   - committed offsets are what the log below the high watermark says, with their epochs; an acknowledged
-//     commit is below the high watermark, so it is never lost, and nothing else moves an offset (P9);
-//   - stable fetches answer what the log said when they came, and nothing while a transaction is open;
-//   - in one generation a partition has one owner and the group one leader; generations do not fall in a
-//     reign, nor below one whose assignment was given out; nothing is accepted for another generation;
-//   - each request is answered once, and within what its timeouts allow; a sync waits only while Completing;
-//   - a member of a Stable group is not removed before its session timeout has passed in silence.
+// A checker verifies these invariants after every event:
+//   - Committed offsets and their epochs match the log below the high watermark, which includes every acknowledged
+//     commit (P9).
+//   - Stable fetches return the log's state at arrival, and no offset while a transaction is open.
+//   - A generation has one leader and one owner per partition, and requests for other generations are rejected.
+//   - Generations never decrease under one coordinator, nor below one whose assignment was delivered.
+//   - Each request gets one response within its timeouts. SyncGroup waits only in CompletingRebalance.
+//   - A member of a Stable group is not removed before its session times out.
 type checker struct {
 	w   *world
 	err error
@@ -28,11 +27,11 @@ type checker struct {
 	given     map[string]int32            // highest generation whose assignment was given out, by group
 	acked     int64                       // highest log offset of an acknowledged commit
 	turn      int
-	// counts of what the run has seen, so that a run which tests nothing is noticed
+	// Coverage counters, to detect a run that tests nothing.
 	syncs, commits, stableFetches, unstable int
 }
 
-// A reign is what is known of the present coordinator.
+// A term is the checker's state for the current coordinator.
 type reign struct {
 	since       time.Time
 	generations map[string]int32
@@ -51,7 +50,7 @@ func (k *checker) fail(format string, args ...any) {
 	}
 }
 
-// elected begins a reign: generations are those of the log.
+// elected starts a term with the generations in the log.
 func (k *checker) elected() {
 	k.reign = reign{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
 	for _, e := range k.w.log {
@@ -86,7 +85,7 @@ func (k *checker) answeredAll() {
 	}
 }
 
-// arrived notes at which generation a request came.
+// arrived records the group's generation when a request arrives.
 func (k *checker) arrived(r *request) { r.generation = k.reign.generations[groupOf(r.body)] }
 
 func groupOf(body any) string {
@@ -103,7 +102,7 @@ func groupOf(body any) string {
 	return ""
 }
 
-// answered looks at one answer.
+// checkResponse validates one response.
 func (k *checker) answered(r *request, response group.Response) {
 	id := groupOf(r.body)
 	switch reply := response.(type) {
@@ -137,7 +136,7 @@ func (k *checker) alive(memberID string, at time.Time) {
 	}
 }
 
-// sameGeneration demands that what was accepted named the generation that the group then had.
+// sameGeneration checks that an accepted request carried the group's generation.
 func (k *checker) sameGeneration(r *request, generation int32) {
 	if generation != r.generation {
 		k.fail("%T for generation %d is accepted at generation %d", r.body, generation, r.generation)
@@ -223,7 +222,7 @@ func (k *checker) commit(r *request, reply *group.CommitReply) {
 	}
 }
 
-// compare demands that a fetch answers what the model says.
+// compare checks an OffsetFetch response against the model.
 func (k *checker) compare(m model, stable bool, id string, reply *group.FetchReply) {
 	for _, t := range reply.Topics {
 		for _, p := range t.Partitions {
@@ -248,7 +247,7 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 	}
 }
 
-// look is done after every event.
+// check runs after every event.
 func (k *checker) look() {
 	for ; k.committed.end < k.w.hw; k.committed.end++ {
 		k.committed.apply(k.committed.end, k.w.log[k.committed.end])
@@ -281,7 +280,7 @@ func bound(body any) time.Duration {
 	return writeTimeout
 }
 
-// tick runs the coordinator's clocks, and demands of each member that disappears that it was silent.
+// tick fires the coordinator's timers and checks that only timed-out members are removed.
 func (k *checker) tick(groups []string) {
 	c := k.w.lead
 	before := make([]group.DescribedGroup, len(groups))
@@ -311,7 +310,7 @@ func (k *checker) tick(groups []string) {
 	}
 }
 
-// A model is what a log says about offsets, read with another decoder and in the plainest way.
+// A model holds the offsets in a log, decoded independently of the coordinator.
 type model struct {
 	offsets map[offsetKey]position
 	pending map[int64]map[offsetKey]position

@@ -17,8 +17,7 @@ const (
 	partitions = 4
 )
 
-// A consumer is one slot for a consumer process: it crashes, and comes back as a new process under the same
-// name. Its member ids are NAME-uN, so that an id tells whose it is.
+// A consumer is a process that crashes and restarts under the same name. Its member IDs have the form NAME-uN.
 type consumer struct {
 	w           *world
 	name        string
@@ -30,17 +29,17 @@ type consumer struct {
 	commitsOnly bool // keeps its session by commits alone
 
 	alive    bool
-	process  int // counts the processes: what belongs to an earlier one is ignored
+	process  int // incarnation; events of earlier ones are ignored
 	memberID string
 	gen      int32
 	stable   bool
 	owned    []int32
-	attempt  int // counts join rounds: answers to an earlier one are ignored
+	attempt  int // join attempt; stale responses are ignored
 	offset   int64
 }
 
-// send puts a request on the network: it may be lost, repeated or late, and so may the answer, as long as
-// there are faults. Requests are told apart by r alone, so a repeated one is a copy.
+// send transmits a request. While faults are enabled, it and its response may be lost, duplicated or delayed. A
+// duplicate is a separate copy because requests are identified by pointer.
 func (w *world) send(member *consumer, body any, answer func(group.Response)) {
 	deliveries := 1
 	if !w.calm && w.chance(2) {
@@ -66,7 +65,7 @@ func (w *world) delay() time.Duration {
 	return w.between(0, 10*time.Millisecond)
 }
 
-// call sends a request of this process and takes its answer once, or nil after the timeout.
+// call sends a request and delivers its response once, or nil on timeout.
 func (c *consumer) call(body any, timeout time.Duration, answer func(group.Response)) {
 	process, done := c.process, false
 	once := func(response group.Response) {
@@ -88,7 +87,7 @@ func (c *consumer) startProcess() {
 	c.every(func() time.Duration { return c.w.between(c.session/8, c.session/3) }, c.commit)
 }
 
-// every does something again and again while the process lives.
+// every calls do periodically while the process lives.
 func (c *consumer) every(interval func() time.Duration, do func()) {
 	process := c.process
 	var again func()
@@ -151,7 +150,7 @@ func (c *consumer) join() {
 	})
 }
 
-// sync asks for the assignment. The leader deals the partitions out in turn.
+// sync sends SyncGroup. The leader assigns partitions round-robin.
 func (c *consumer) sync(joined *group.JoinReply) {
 	attempt := c.attempt
 	req := &kmsg.SyncGroupRequest{
@@ -169,7 +168,7 @@ func (c *consumer) sync(joined *group.JoinReply) {
 			req.GroupAssignment = append(req.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: m.MemberID, MemberAssignment: mine})
 		}
 	}
-	// The leader takes a while to think.
+	// Simulate the time that the assignor takes.
 	process := c.process
 	c.w.after(c.w.between(0, 50*time.Millisecond), func() {
 		if !c.alive || c.process != process || c.attempt != attempt {
@@ -192,7 +191,7 @@ func (c *consumer) sync(joined *group.JoinReply) {
 }
 
 func (c *consumer) heartbeat() {
-	// Commits do not say that a rebalance has begun: once in a while, and at the end, it asks.
+	// Commits do not signal a rebalance, so commit-only members heartbeat occasionally and once faults end.
 	if !c.stable || c.commitsOnly && len(c.owned) > 0 && !c.w.calm && !c.w.chance(5) {
 		return
 	}
@@ -217,7 +216,7 @@ func (c *consumer) commit() {
 	c.call(req, 3*time.Second, func(response group.Response) { c.checkup(attempt, response) })
 }
 
-// checkup is what a member does on the answer to a heartbeat or commit.
+// checkup handles a heartbeat or commit response.
 func (c *consumer) checkup(attempt int, response group.Response) {
 	if response == nil || attempt != c.attempt {
 		return
@@ -240,7 +239,7 @@ func (c *consumer) retry(do func()) {
 func (c *consumer) failed(err error) {
 	switch {
 	case errors.Is(err, group.ErrFencedInstanceID):
-		c.crash() // another process has the instance; here it is the late answer to one of its own
+		c.crash() // instance fenced, here by its own delayed request
 		return
 	case errors.Is(err, group.ErrUnknownMemberID):
 		c.memberID = ""
@@ -248,13 +247,13 @@ func (c *consumer) failed(err error) {
 	c.retry(c.join)
 }
 
-// identity tells whose a member id is.
+// identity returns the consumer name in a member ID.
 func identity(memberID string) string {
 	i := strings.LastIndex(memberID, "-")
 	return memberID[:max(i, 0)]
 }
 
-// administrate is one step of all that is not a member: simple commits, transactions, fetches.
+// administrate performs one non-member operation: a simple commit, a transaction step or a fetch.
 func (w *world) administrate() {
 	commit := func(body any) { w.send(nil, body, func(group.Response) {}) }
 	w.uuids++

@@ -18,17 +18,16 @@ type entry struct {
 	commit     bool
 }
 
-// A request is on its way to the coordinator. Sent twice by the network, it is two requests.
+// A request is in flight to the coordinator. A network duplicate is a separate request.
 type request struct {
-	from   func(*request, group.Response) // takes the answer
+	from   func(*request, group.Response) // receives the response
 	member *consumer                      // nil: an administrator or a producer
 	body   any                            // a kmsg request, fetchCommitted, fetchStable or endTxn
 	at     time.Time                      // of arrival
-	// positions are the log offsets of the records that it had written, and end the shard's end offset
-	// after it.
+	// positions are the offsets of the request's records, and end is the shard's end offset after them.
 	positions []int64
 	end       int64
-	// generation is what the group had when the request came.
+	// generation is the group's generation at arrival.
 	generation int32
 }
 
@@ -49,7 +48,7 @@ type world struct {
 	lead  *coordinator // nil: none
 	check *checker
 	uuids int
-	// handles are the requests that the present coordinator has not answered.
+	// handles are the requests pending at the current coordinator.
 	handles map[group.ReplyTo]*request
 	last    group.ReplyTo
 	calm    bool // no more faults
@@ -57,7 +56,7 @@ type world struct {
 	sessions map[string]time.Duration
 }
 
-// A coordinator is the runtime of one shard in one reign.
+// A coordinator is the runtime of one shard in one leader epoch.
 type coordinator struct {
 	w        *world
 	shard    *group.Shard
@@ -67,7 +66,7 @@ type coordinator struct {
 	flushing bool
 }
 
-// An operation is what waits for the high watermark.
+// An operation waits for the high watermark.
 type operation struct {
 	end     int64
 	replies []group.Reply
@@ -101,8 +100,8 @@ func (w *world) elect() {
 	w.replicateSoon()
 }
 
-// depose ends the reign. A coordinator that resigns answers what is parked; one that crashes does not. What
-// was above the high watermark may be lost with it.
+// depose removes the coordinator, which completes delayed requests unless it crashes. Records above the high watermark
+// may be lost.
 func (w *world) depose(crash bool) {
 	c := w.lead
 	if c == nil {
@@ -182,7 +181,7 @@ func (w *world) deliver(r *request) {
 	}
 }
 
-// apply does what effects say; r is the request they come from, nil for a timer.
+// apply executes the effects of request r, or of a timer if r is nil.
 func (c *coordinator) apply(fx group.Effects, r *request) {
 	if fx.HasProducer {
 		c.flush()
@@ -265,7 +264,7 @@ func (c *coordinator) flush() {
 	c.w.replicateSoon()
 }
 
-// replicateSoon moves the high watermark to what is now the end, after a while.
+// replicateSoon advances the high watermark to the current log end after a delay.
 func (w *world) replicateSoon() {
 	c, end := w.lead, int64(len(w.log))
 	lag := w.between(0, 20*time.Millisecond)
@@ -282,7 +281,7 @@ func (w *world) replicateSoon() {
 	})
 }
 
-// release finishes what the high watermark has passed.
+// release completes the operations below the high watermark.
 func (c *coordinator) release() {
 	for {
 		var next *operation
@@ -322,7 +321,7 @@ func (c *coordinator) finish(op *operation, err error) {
 	}
 }
 
-// answer checks an answer and sends it back.
+// respond checks a response and sends it.
 func (w *world) answer(to group.ReplyTo, response group.Response) {
 	r := w.handles[to]
 	if r == nil {
@@ -335,7 +334,7 @@ func (w *world) answer(to group.ReplyTo, response group.Response) {
 	r.from(r, response)
 }
 
-// errorOf is the error of any answer; the first of a commit's.
+// errorOf returns the first error in a response.
 func errorOf(response group.Response) error {
 	switch r := response.(type) {
 	case nil:
@@ -370,7 +369,7 @@ func nameOf(r *request) string {
 	return r.member.name
 }
 
-// describe is an answer in a line of the trace.
+// describe formats a response for the trace.
 func describe(response group.Response) string {
 	err := errorOf(response)
 	if join, ok := response.(*group.JoinReply); ok && err == nil {

@@ -93,8 +93,7 @@ func runGroups(seed uint64) (*world, error) {
 	return w, w.check.err
 }
 
-// settled demands that after a time without faults every group has dealt out every partition to its living
-// members.
+// settled checks that every partition is assigned to a live member once faults have ended.
 func (k *checker) settled(consumers []*consumer) {
 	for _, id := range groups {
 		owners := map[int32]string{}
@@ -118,7 +117,7 @@ func (k *checker) settled(consumers []*consumer) {
 	}
 }
 
-// number reads a number of the environment.
+// number reads an integer environment variable.
 func number(t *testing.T, name string, def uint64) uint64 {
 	s := os.Getenv(name)
 	if s == "" {
@@ -140,8 +139,8 @@ func seeds(t *testing.T, def uint64) (first, runs uint64) {
 }
 
 func TestGroupSim(t *testing.T) {
-	// Whatever clients, network, log and leaders do, what the checker demands holds after every event, and once
-	// the faults end the groups come to rest. SEEDS says how many runs, SEED runs one alone.
+	// The checker's invariants hold after every event, and groups stabilize once faults end. SEEDS is the number of
+	// runs; SEED selects one.
 	first, runs := seeds(t, 10)
 	var syncs, commits, stable, unstable int
 	for seed := first; seed < first+runs; seed++ {

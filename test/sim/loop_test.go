@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A loop is virtual time: events in the order of their instants, and of their making within one instant.
+// A loop runs events in virtual time, ordered by time and then by creation.
 type loop struct {
 	rng   *rand.Rand
 	start time.Time

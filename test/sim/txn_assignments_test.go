@@ -7,12 +7,11 @@ import (
 	"github.com/stelelog/stele/internal/group"
 )
 
-// assignments is the model of what the group may do, held against its committed records:
-//
-//   - no partition has two owners, in a classic generation, in a target, or among what members have;
-//   - a member gains only what its target has, and only when no other member's process works on it;
-//   - a target that the coordinator works out leaves no gap, and its shares differ by at most one;
-//   - epochs do not fall, and a member's is at most the target's, the target's at most the group's.
+// assignments checks the group's committed records against these invariants:
+//   - No partition has two owners in a classic generation, a target or the current assignment.
+//   - A member gains only partitions in its target that no other member is processing.
+//   - A computed target is complete and balanced to within one partition.
+//   - Epochs never decrease, and member epoch <= target epoch <= group epoch.
 type assignments struct {
 	w                  *pipeline
 	epoch, targetEpoch int32
@@ -82,7 +81,7 @@ func (a *assignments) classic(v *group.GroupMetadataValue, converted bool) {
 	a.disjoint("a generation", shares)
 }
 
-// disjoint demands that no partition is in two shares, and gives all of them, sorted.
+// disjoint checks that no partition is assigned twice and returns them all, sorted.
 func (a *assignments) disjoint(what string, shares map[string][]int32) []int32 {
 	all := slices.Concat(slices.Collect(maps.Values(shares))...)
 	slices.Sort(all)
@@ -100,7 +99,7 @@ func (a *assignments) target(v *group.ConsumerTargetValue) {
 	}
 	a.targetEpoch = v.Epoch
 	all := a.disjoint("a target", a.targets)
-	if v.Timestamp == 0 { // taken over from a classic generation, or of nobody
+	if v.Timestamp == 0 { // converted from a classic generation, or empty
 		return
 	}
 	var sizes []int
@@ -126,7 +125,7 @@ func (a *assignments) current(id string, is *group.ConsumerCurrentValue) {
 		a.w.fail("%s is in epoch %d after %+v, at target epoch %d", id, is.Epoch, was, a.targetEpoch)
 	}
 	if was == nil && is.Epoch == is.PreviousEpoch {
-		return // it brings what it has: from a classic generation, or from the process before it
+		return // inherited from a classic generation or the previous process
 	}
 	for _, p := range numbers(is.Assigned) {
 		if was == nil || !slices.Contains(numbers(was.Assigned, was.Revoking), p) {

@@ -17,15 +17,14 @@ import (
 
 const requestTimeout = time.Second
 
-// A route is how the network treats a request. Any may be lost, and so may its answer.
+// A route configures network faults for a request. Requests and responses can always be lost.
 type route struct {
 	timeout time.Duration
-	// strays: it may arrive, or arrive again, long after its sender has gone on. Only transaction.version 2 is proof against
-	// that (KIP-890).
+	// strays allows very late or duplicate delivery, which only transaction.version 2 tolerates (KIP-890).
 	strays bool
 }
 
-// rpc has serve called at the other end, and answer called once: with silence, if nothing comes back in time.
+// rpc runs serve remotely and delivers one result, which is silence on timeout.
 func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answer func(T)) {
 	answer = once(answer)
 	carry := func(arrive func()) {
@@ -59,7 +58,7 @@ func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
 	}, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.AddPartitions(w.now, to, req) })
 }
 
-// verify is what the leader of a partition does before the first write of a transaction: it asks the coordinator.
+// verify models the partition leader's check with the coordinator before a transaction's first write.
 func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
 	leader := p.log
 	if leader == nil {
@@ -109,7 +108,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 	})
 }
 
-// sendMarkers takes what the transaction coordinator has decided to the partitions.
+// sendMarkers delivers the coordinator's pending transaction markers.
 func (w *pipeline) sendMarkers() {
 	if !w.txns.active {
 		return

@@ -27,14 +27,14 @@ func readOutput(value []byte) (serial int, it item) {
 	return int(binary.BigEndian.Uint32(value[1:])), item{int32(value[0]), int64(binary.BigEndian.Uint64(value[5:]))}
 }
 
-// A transaction is what its producer knows of it, and how much of it was read.
+// A transaction holds the producer's view of a transaction and how much of it was consumed.
 type transaction struct {
 	serial       int
 	by           txnProducer
 	items        []item
 	ends         map[int32]int64 // the offsets that it commits
-	commits      bool            // its producer asked for that
-	acknowledged bool            // its end was
+	commits      bool            // the producer requested a commit
+	acknowledged bool            // EndTxn succeeded
 	read         int
 }
 
@@ -44,7 +44,7 @@ type reader struct {
 	position int64
 }
 
-// read fetches once, drops what the answer says is aborted, as clients do, and holds that against the log itself (P6).
+// read fetches once, filters aborted transactions as a client does, and compares the result with the log (P6).
 func (r *reader) read() {
 	if r.log == nil {
 		return
@@ -75,7 +75,7 @@ func (r *reader) read() {
 	}
 }
 
-// checkVisible demands of a record that a reader is given that it was committed, and is the only one of its item (P11).
+// checkVisible checks that a consumed record was committed and is not a duplicate (P11).
 func (w *pipeline) checkVisible(serial int, it item) {
 	t := w.transactions[serial]
 	if !t.commits {
@@ -89,7 +89,7 @@ func (w *pipeline) checkVisible(serial int, it item) {
 	w.totals["readers: records"]++
 }
 
-// checkFetched demands of a stable offset that it has its epoch, and is not behind a commit acknowledged before (P9).
+// checkFetched checks that a stable offset has its epoch and is not behind an acknowledged commit (P9).
 func (w *pipeline) checkFetched(p group.FetchedPartition, acknowledged int64) {
 	w.totals["offsets: fetched"]++
 	if max(p.Offset, 0) < acknowledged || p.Offset >= 0 && p.LeaderEpoch != epochAt(p.Offset) {
@@ -126,8 +126,8 @@ func (w *pipeline) checkGroupLog() {
 	w.shown = shown
 }
 
-// census is taken after a time without faults: all input is in the output, transactions are whole or absent (P11), none is
-// left open, and each partition has one worker.
+// checkFinal runs after faults end. All input must be in the output, transactions must be atomic (P11) and complete,
+// and each partition must have one worker.
 func (w *pipeline) census() {
 	for _, r := range w.readers {
 		if r.position != r.end() {

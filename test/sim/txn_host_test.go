@@ -72,7 +72,7 @@ func (h *host[S, R]) load() {
 	h.apply(h.shard.Loaded(h.w.now))
 }
 
-// ask gives the shard a request. Without a coordinator nobody answers.
+// submit passes a request to the shard. There is no response without a coordinator.
 func (h *host[S, R]) ask(answer func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
 	if h.active {
 		h.last++
@@ -101,13 +101,13 @@ func (h *host[S, R]) later(d time.Duration, do func()) {
 	})
 }
 
-// reign gives a function that says whether the present coordinator is still there.
+// term returns a function that reports whether the current coordinator is still active.
 func (h *host[S, R]) reign() func() bool {
 	epoch := h.epoch
 	return func() bool { return h.active && h.epoch == epoch }
 }
 
-// apply does what effects say. Before those of a producer the open batch must have been flushed.
+// apply executes effects. The open batch must be flushed before transactional ones.
 func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	producerID, opts := int64(-1), record.BuilderOptions{}
 	if fx.HasProducer {
@@ -148,7 +148,7 @@ func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	}
 }
 
-// onOutcome tells, once, whether all that was written so far is committed in time.
+// onOutcome calls back once, when all writes so far have committed or failed.
 func (h *host[S, R]) onOutcome(tell func(error)) {
 	switch {
 	case h.batch != nil:
@@ -180,7 +180,7 @@ func (h *host[S, R]) flush() {
 	}
 }
 
-// tick runs the clocks that have run out.
+// tick fires expired timers.
 func (h *host[S, R]) tick() {
 	for h.active {
 		if at, ok := h.shard.NextDeadline(); !ok || at.After(h.w.now) {

@@ -19,21 +19,21 @@ const (
 	heartbeatInterval = 500 * time.Millisecond
 )
 
-// A membership is a worker's place in the group, by either protocol.
+// A membership is a worker's group state under either protocol.
 type membership struct {
 	classic    bool
 	regex      bool // it subscribes by a regular expression
 	instanceID *string
 	memberID   string
 	generation int32   // or member epoch
-	owned      []int32 // what it works on
-	told       []int32 // what it is to work on from its next poll
-	inSync     bool    // consumer protocol: its last heartbeat was answered; classic: it need not join
-	lost       bool    // it is no member any more, and drops everything at its next poll
+	owned      []int32 // current partitions
+	told       []int32 // partitions as of the next poll
+	inSync     bool    // last heartbeat succeeded; classic: no rejoin needed
+	lost       bool    // fenced; drops its partitions at the next poll
 	leaving    bool
 }
 
-// callGroup sends a request to the group's coordinator. Silence is answered as errRetry.
+// callGroup sends a request to the group coordinator. A timeout yields errRetry.
 func callGroup[T any, P interface {
 	*T
 	shard.Response
@@ -51,7 +51,7 @@ func (k *worker) own(partitions []int32) {
 	maps.DeleteFunc(k.positions, func(p int32, _ int64) bool { return !slices.Contains(partitions, p) })
 }
 
-// rebalance does what the group has asked for since the last poll, and says whether this one may go on.
+// rebalance applies pending assignment changes and reports whether the poll may continue.
 func (k *worker) rebalance() bool {
 	if k.lost {
 		k.lost, k.inSync, k.generation, k.told = false, false, 0, nil
@@ -82,7 +82,7 @@ func (k *worker) leave() {
 	k.exit("left")
 }
 
-// refused is what a member does about an error of the coordinator.
+// handleError handles an error from the group coordinator.
 func (k *worker) refused(err error) {
 	k.w.note("%s/%d gets %v", k.memberID, k.generation, err)
 	k.inSync = false
@@ -116,7 +116,7 @@ func (k *worker) sendBeat(req *kmsg.ConsumerGroupHeartbeatRequest, then func(*gr
 	}, then)
 }
 
-// heartbeat sends one after another for as long as the process lives.
+// heartbeat sends heartbeats while the process lives.
 func (k *worker) heartbeat() {
 	switch {
 	case k.lost, k.classic && !k.inSync:
@@ -162,7 +162,7 @@ func (k *worker) consumerHeartbeat() *kmsg.ConsumerGroupHeartbeatRequest {
 	return req
 }
 
-// numbers are the partitions in lists of the one topic that there is.
+// numbers returns the partition numbers in lists. There is only one topic.
 func numbers(lists ...[]group.TopicPartitions) (partitions []int32) {
 	for _, t := range slices.Concat(lists...) {
 		partitions = append(partitions, t.Partitions...)

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// errRetry stands for every error after which a client sends the same again, not knowing what became of it.
+// errRetry represents any retriable error with an unknown outcome.
 var errRetry = shard.ErrCoordinatorNotAvailable
 
 // A partition is the real log of whichever broker leads it. Replication is modelled: the high watermark lags, and a new
@@ -28,7 +28,7 @@ type partition struct {
 	hw      int64
 	entries []entry // what was appended, by offset: the checker's copy
 	waiting []func() (done bool)
-	// The coordinator that lives on the partition, if one does, hears of these.
+	// Callbacks for the partition's coordinator, if any.
 	elected, deposed, advanced func()
 }
 
@@ -48,7 +48,7 @@ func must[T any](v T, err error) T {
 
 func (p *partition) end() int64 { return int64(len(p.entries)) }
 
-// elect opens the log as a new leader does: what it knows of producers comes from the files.
+// elect opens the log as a new leader, restoring producer state from disk.
 func (p *partition) elect() {
 	p.log = must(log.Open(log.Options{
 		FS: p.fs, Dir: fmt.Sprintf("/%s-%d", p.name.Topic, p.name.Partition), Topic: p.name.Topic, Partition: p.name.Partition,
@@ -62,7 +62,7 @@ func (p *partition) elect() {
 	p.replicateSoon()
 }
 
-// failOver kills the leader: nothing that waits is answered.
+// failOver kills the leader. Pending requests get no response.
 func (p *partition) failOver() {
 	if p.log == nil {
 		return
@@ -83,7 +83,7 @@ func (p *partition) failOver() {
 	p.w.after(p.w.between(0, 2*time.Second), p.elect)
 }
 
-// append writes a batch, and says where it ends.
+// append writes a batch and returns its end offset.
 func (p *partition) append(b record.Batch, o log.AppendOptions) (end int64, err error) {
 	if p.log == nil || p.w.fault(1, "append refused") {
 		return 0, errRetry

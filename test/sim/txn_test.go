@@ -43,10 +43,10 @@ type pipeline struct {
 	newest      map[string]*worker // by transactional id
 	onlyV2      map[string]bool    // ids that no client of the old transaction protocol ever uses
 	classic     float64            // percent of new processes that speak the classic group protocol
-	cooperative bool               // those keep their partitions while they join
+	cooperative bool               // classic members rebalance cooperatively
 	assignor    string
 
-	// What the checkers know.
+	// Checker state.
 	transactions []*transaction
 	readers      []*reader
 	visible      map[item]int // by which transaction
@@ -67,7 +67,7 @@ func (w *pipeline) count(cause string) {
 	w.note("%s", cause)
 }
 
-// fault says whether something goes wrong now.
+// fault reports whether to inject a fault now.
 func (w *pipeline) fault(percent float64, name string) bool {
 	if w.calm || !w.chance(percent) {
 		return false
@@ -86,7 +86,7 @@ func (w *pipeline) inputEnd() int64 {
 	return int64(min(w.now.Sub(w.start), faultyTime) / (500 * time.Millisecond))
 }
 
-// growInput gives the input so many partitions. Classic members notice by themselves, and join again.
+// growInput sets the input's partition count. Classic members detect the change and rejoin.
 func (w *pipeline) growInput(partitions int32) {
 	records := []metadata.Record{&metadata.TopicRecord{Name: topic, TopicID: inputID}}
 	for p := range partitions {
@@ -148,7 +148,7 @@ func (w *pipeline) startCoordinators() {
 	}
 }
 
-// startWorker begins a process, with protocols of its own.
+// startWorker starts a process and chooses its protocols.
 func (w *pipeline) startWorker(name string, instanceID *string) *worker {
 	k := &worker{w: w, txnProducer: txnProducer{name: name, id: -1, epoch: -1}, positions: map[int32]int64{}}
 	k.classic, k.regex, k.instanceID = w.chance(w.classic), w.chance(30), instanceID
@@ -173,7 +173,7 @@ func (w *pipeline) replace(k *worker) {
 	}
 }
 
-// every does something again and again, at most so long apart.
+// every calls do repeatedly at intervals of up to most.
 func (w *pipeline) every(most time.Duration, do func()) {
 	w.after(w.between(0, most), func() {
 		do()
@@ -235,7 +235,7 @@ func runPipeline(seed uint64, totals map[string]int) *pipeline {
 	}
 	for i := range 2 + w.rng.IntN(3) {
 		name := fmt.Sprint("w", i)
-		// The id has been in use for long: its epochs run out during the run.
+		// Start near the maximum producer epoch, so that it is exhausted during the run.
 		old := &txn.Metadata{ProducerID: w.nextID(), PreviousProducerID: -1, NextProducerID: -1, ProducerEpoch: math.MaxInt16 - 1 - int16(w.rng.IntN(30))}
 		w.txns.apply(txn.Effects{Records: []*txn.Record{{ID: name, Value: old, Version: 1}}})
 		var instanceID *string
@@ -260,8 +260,8 @@ func runPipeline(seed uint64, totals map[string]int) *pipeline {
 }
 
 func TestTransactionSim(t *testing.T) {
-	// Whatever happens to workers, network, logs and coordinators, in either transaction protocol and either group protocol,
-	// the output is the input exactly once, and the checkers hold after every event. SEEDS says how many runs, SEED runs one.
+	// The output contains the input exactly once under worker, network, log and coordinator faults, with both
+	// transaction protocols and both group protocols. SEEDS is the number of runs; SEED selects one.
 	first, runs := seeds(t, 20)
 	totals := map[string]int{}
 	for seed := first; seed < first+runs; seed++ {

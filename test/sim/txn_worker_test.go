@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/txn"
 )
 
-// A txnProducer is who a request of a transaction says it is from.
+// A txnProducer is the producer identity in a transactional request.
 type txnProducer struct {
 	name    string // the transactional id
 	id      int64
@@ -42,7 +42,7 @@ type worker struct {
 	positions map[int32]int64 // by input partition; absent: to be fetched
 }
 
-// run does something as the process: not when it is dead, and later when it is paused.
+// run calls do unless the process is dead, deferring it while the process is paused.
 func (k *worker) run(do func()) {
 	switch {
 	case k.dead:
@@ -57,7 +57,7 @@ func (k *worker) after(d time.Duration, do func()) { k.w.after(d, func() { k.run
 
 func (k *worker) soon(do func()) { k.after(k.w.between(20*time.Millisecond, 300*time.Millisecond), do) }
 
-// exit ends the process. Another takes its place, unless one has.
+// exit ends the process and starts a replacement if there is none yet.
 func (k *worker) exit(cause string) {
 	k.w.count("worker: " + cause)
 	k.w.note("that was %s, member %s", k.txnProducer.name, k.memberID)
@@ -69,7 +69,7 @@ func retriable(err error) bool {
 	return errors.Is(err, errRetry) || errors.Is(err, txn.ErrConcurrentTransactions)
 }
 
-// insist sends a request of the producer until its outcome is known. With impatient it may give up before.
+// retry resends a producer request until its outcome is known. If impatient is set, it may give up earlier.
 func (k *worker) insist(impatient bool, serve func(reply func(error)), then func(error)) {
 	rpc(k.w, route{requestTimeout, k.txnProducer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
@@ -82,7 +82,7 @@ func (k *worker) insist(impatient bool, serve func(reply func(error)), then func
 	})
 }
 
-// initProducer asks for an epoch: the first of the process, or the next after one that it has (KIP-360).
+// initProducer requests an initial producer epoch or an epoch bump (KIP-360).
 func (k *worker) initProducer() {
 	req := txn.InitRequest{ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch}
 	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
@@ -109,7 +109,7 @@ func (k *worker) newEpoch(id int64, epoch int16) {
 	k.txnProducer.id, k.txnProducer.epoch, k.sequences = id, epoch, map[*partition]int32{}
 }
 
-// fenced ends the process for an error that says so. Any other is one that a correct client must never get.
+// fenced exits the process on a fencing error. Any other error fails the run.
 func (k *worker) fenced(err error) {
 	for _, fatal := range []error{txn.ErrProducerFenced, txn.ErrInvalidProducerIDMapping, txn.ErrInvalidTxnState, producer.ErrInvalidProducerEpoch} {
 		if errors.Is(err, fatal) {
@@ -227,7 +227,7 @@ func (k *worker) write(t *transaction, writes []write) {
 	})
 }
 
-// Ends of a transaction after which there is more to do.
+// Transaction outcomes that need further handling.
 const (
 	committed = "committed"
 	gaveUp    = "aborted with a write under way"

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// admin is an operator who is never done: replicas are moved, leaders elected, topics made anew, records deleted.
+// admin continuously reassigns replicas, elects leaders, recreates topics and deletes records.
 type admin struct {
 	*client
 	moved, elected, unclean, recreated, deleted int
@@ -46,7 +46,7 @@ func (a *admin) run(ctx context.Context) {
 	}
 }
 
-// moveToDirectory has a broker move a replica to its other log directory, or now and then take that back.
+// moveToDirectory moves a replica to the broker's other log directory, and sometimes cancels the move.
 func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, partition int32) {
 	dir := "/d1"
 	if a.w.hosts[node-1].has(fmt.Sprintf("/d1/%s-%d", k.name, partition)) == (a.rng.IntN(5) > 0) {
@@ -58,8 +58,8 @@ func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, par
 	_, _ = a.ask(ctx, node, 4*time.Second, req)
 }
 
-// moveOnLonelyLeader begins a slow move on a leader that only clients reach: the copy gets records which are cut from the
-// replica, and replaced by others, between two of its fetches.
+// moveOnIsolatedLeader starts a slow directory move on a leader that only clients can reach. The future replica copies
+// records that are truncated and replaced between two of its fetches.
 func (a *admin) moveOnLonelyLeader(ctx context.Context) {
 	k := a.w.kinds[1]
 	a.set(ctx, "", moveRate, "25")
@@ -109,8 +109,8 @@ func (a *admin) set(ctx context.Context, topic, name, value string) {
 	_, _ = a.ask(ctx, a.anyNode(), 4*time.Second, req)
 }
 
-// giveUpWipedLeaders asks for unclean elections where the replica that a partition waits for has lost its disk: that is
-// an operator's decision, and nothing else brings such a partition back.
+// giveUpWipedLeaders requests unclean elections for partitions waiting on a replica that lost its disk. Only an
+// operator can recover them.
 func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.TimeoutMillis = 1, 3000
@@ -128,7 +128,7 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	}
 }
 
-// reassign moves a partition to other brokers, or takes a move back.
+// reassign starts or cancels a partition reassignment.
 func (a *admin) reassign(ctx context.Context, k *topicKind) {
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 	req.TimeoutMillis = 3000
@@ -170,13 +170,13 @@ func (a *admin) elect(ctx context.Context, k *topicKind, kind int8) {
 	}
 }
 
-// deleteRecords takes away what consumers may see of a partition whose records are not for ever.
+// deleteRecords deletes committed records from a topic that allows it.
 func (a *admin) deleteRecords(ctx context.Context, k *topicKind) {
 	a.deleteFrom(ctx, k, a.rng.IntN(k.partitions))
 }
 
-// deleteAndTurn deletes records while a follower is slow to hear of it, and then has that one lead: its log begins below
-// the others'.
+// deleteAndElect deletes records while a follower lags and then elects it, so that the leader has the lowest log start
+// offset.
 func (a *admin) deleteAndTurn(ctx context.Context) {
 	k := a.w.kinds[1]
 	partition := a.rng.IntN(k.partitions)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The record batches of this package's clients and checkers, by the format's description and not by the code under test.
+// This file implements the record batch format independently of the code under test.
 
 const batchHeader = 61
 
@@ -31,7 +31,7 @@ func buildBatch(ids []uint64, producer int64, epoch int16, sequence int32, times
 	}
 	be := binary.BigEndian
 	be.PutUint32(b[8:], uint32(len(b)-12))
-	be.PutUint32(b[12:], ^uint32(0)) // the leader's to fill in
+	be.PutUint32(b[12:], ^uint32(0)) // leader epoch, set by the leader
 	b[16] = 2
 	be.PutUint32(b[23:], uint32(len(ids)-1))
 	be.PutUint64(b[27:], uint64(timestamp))
@@ -62,7 +62,7 @@ type readRecord struct {
 	value  []byte
 }
 
-// readBatches takes raw bytes apart. A last batch that is cut off is left out; anything else that is wrong is an error.
+// readBatches decodes raw. It ignores a partial last batch and returns an error for any other damage.
 func readBatches(raw []byte, ids bool, each func(*readBatch) error) error {
 	be := binary.BigEndian
 	var b readBatch

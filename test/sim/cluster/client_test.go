@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
-// client is what all clients have: connections, and what they believe of the cluster. It belongs to one goroutine.
+// client holds connections and cached metadata. It is not safe for concurrent use.
 type client struct {
 	w     *world
 	name  string
@@ -23,7 +23,7 @@ type client struct {
 	net   *simnet.Host
 	conns map[int]*wire.Conn
 	known map[string]*knownTopic
-	stale bool // known is to be asked for anew
+	stale bool // known needs a refresh
 	coord int  // the group coordinator, 0 unknown
 }
 
@@ -59,7 +59,7 @@ func (c *client) rest(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// ask sends a request to a node and waits for its answer.
+// request sends req to a node and waits for the response.
 func (c *client) ask(ctx context.Context, node int, patience time.Duration, req kmsg.Request) (kmsg.Response, error) {
 	c.w.ops.Add(1)
 	limited, cancel := context.WithTimeout(ctx, patience)
@@ -92,7 +92,7 @@ func (c *client) anyNode() int { return 1 + c.rng.IntN(len(c.w.hosts)) }
 
 var errNoLeader = errors.New("no leader is known")
 
-// refresh asks any node for metadata, if what is known is stale.
+// refresh updates stale metadata from any node.
 func (c *client) refresh(ctx context.Context) error {
 	if !c.stale {
 		return nil
@@ -120,7 +120,7 @@ func (c *client) refresh(ctx context.Context) error {
 			}
 			is := knownPartition{int(p.Leader), p.LeaderEpoch}
 			if before != nil && before.id == k.id && int(p.Partition) < len(before.partitions) && before.partitions[p.Partition].epoch > is.epoch {
-				is = before.partitions[p.Partition] // an old answer
+				is = before.partitions[p.Partition] // stale response
 			}
 			k.partitions[p.Partition] = is
 		}
@@ -130,7 +130,7 @@ func (c *client) refresh(ctx context.Context) error {
 	return nil
 }
 
-// leader is where a partition is asked for now.
+// leader returns the cached metadata used to route a partition's requests.
 func (c *client) leader(ctx context.Context, topic string, partition int) (*knownTopic, knownPartition, error) {
 	if err := c.refresh(ctx); err != nil {
 		return nil, knownPartition{}, err
@@ -143,7 +143,7 @@ func (c *client) leader(ctx context.Context, topic string, partition int) (*know
 	return t, t.partitions[partition], nil
 }
 
-// producer writes batches to one topic and writes each again until it knows what became of it.
+// producer writes batches to one topic and retries each until its outcome is known.
 type producer struct {
 	*client
 	kind       *topicKind
@@ -210,7 +210,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		if first == (kafka.UUID{}) {
 			first, op = t.id, p.w.begin(t.id, partition)
 		} else if first != t.id {
-			p.id = -1 // another topic of the same name: whatever was written is gone
+			p.id = -1 // the topic was recreated
 			p.w.abandon(ids)
 			return
 		}
@@ -262,7 +262,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 	p.unsure++
 }
 
-// consumer reads one topic from its beginning on, and commits where it is.
+// consumer reads one topic from the start and commits its position.
 type consumer struct {
 	*client
 	kind  *topicKind
@@ -313,7 +313,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		c.reset(ctx, from, partition)
 		return
 	}
-	if !c.kind.volatile && c.rng.IntN(6) == 0 { // ListOffsets goes by name, which may be another topic's by now
+	if !c.kind.volatile && c.rng.IntN(6) == 0 { // ListOffsets has no topic ID to detect recreation
 		op := c.w.begin(t.id, partition)
 		if latest, ok := c.listOffset(ctx, from, partition, -1); ok {
 			op.listed(from.epoch, latest)
@@ -350,7 +350,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	if one.DivergingEpoch.Epoch >= 0 {
 		c.truncated++
 		c.w.shownTruncations.Add(1)
-		at.offset, at.epoch = min(at.offset, one.DivergingEpoch.EndOffset), -1 // what stands before it now is not known
+		at.offset, at.epoch = min(at.offset, one.DivergingEpoch.EndOffset), -1 // preceding epoch unknown
 		return
 	}
 	op.fetched(from.epoch, one.HighWatermark)

@@ -18,11 +18,11 @@ func number(name string, standard int) int {
 	return standard
 }
 
-// A whole cluster under every fault, from a seed: crashes with and without what was not synced, cut, slow and one-way
-// networks, pauses, failing disks, elections clean and unclean. P1 to P9 and P11 hold after every step, and what has
-// healed is whole again. SEEDS says how many seeds, SEED the first one.
+// P1 to P9 and P11 hold after every step under crashes, power loss, network partitions and delays, pauses, disk
+// failures and clean and unclean elections, and the healed cluster converges. SEED is the first seed and SEEDS their
+// number.
 func TestClusterSim(t *testing.T) {
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // a seed is short-lived, and makes little that stays
+	defer debug.SetGCPercent(debug.SetGCPercent(400)) // most allocations are short-lived
 	seen := newCoverage()
 	first, n := number("SEED", 1), number("SEEDS", 2)
 	var total struct{ elections, unclean, isr, truncations, crashes, ops, lost int }

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// commits is one group without members, in which one client commits: what it reads back must be what it committed last, or
-// what it does not know the fate of (P9).
+// commits tracks one client's commits to a group without members. A fetched offset must be the last acknowledged commit
+// or one with an unknown outcome (P9).
 type commits struct {
 	*client
 	group string
@@ -20,7 +20,7 @@ type commits struct {
 
 type committed struct {
 	last    *oneCommit   // the last that was acknowledged
-	unsure  []*oneCommit // those that were not, since the beginning: they may be on their way yet
+	unsure  []*oneCommit // unacknowledged; may still be applied
 	count   int
 	unclean int // unclean elections of the offsets topic at the last acknowledgement
 	there   evidence
@@ -36,10 +36,10 @@ func newCommits(c *client, group string) *commits {
 	return &commits{client: c, group: group, state: map[int32]*committed{}}
 }
 
-// forget drops all expectations: the topic is another.
+// forget drops all expectations after the topic is recreated.
 func (c *commits) forget() { clear(c.state) }
 
-// find asks who coordinates the group.
+// find looks up the group coordinator.
 func (c *commits) find(ctx context.Context) bool {
 	if c.coord > 0 {
 		return true
@@ -75,7 +75,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 	rt := kmsg.NewOffsetCommitRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = topic, id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	unclean := c.w.uncleanOffsets() // one that comes while the answer is on its way may cost the commit
+	unclean := c.w.uncleanOffsets() // an election during the request may lose the commit
 	_, before := c.w.offsets()
 	resp, err := c.ask(ctx, c.coord, 5*time.Second, req)
 	if err != nil {
@@ -140,7 +140,7 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 	}
 	if c.w.uncleanOffsets() != s.unclean || !c.w.coordinates(c.coord) || c.w.topicGone(id) || c.w.offsetsLost(&s.there) {
 		if c.w.coordinates(c.coord) {
-			s.last = nil // whatever is there is the past
+			s.last = nil // the commit may be legitimately lost
 		}
 		return
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// rows are what a run is to have seen: what followers do with answers (4.2), how they cut their logs (4.3), out of range (4.6), and how
-// leaders are elected (4.8).
+// rows are the cases that a run must cover: follower response handling (4.2), truncation (4.3), out-of-range offsets
+// (4.6) and leader election (4.8).
 var rows = []string{
 	"follow: records appended",
 	"follow: diverging epoch, cut",
@@ -61,7 +61,7 @@ func (c *coverage) hit(row string) {
 	c.counts[i].Add(1)
 }
 
-// followed is told what followers do.
+// followed counts a follower event.
 func (c *coverage) followed(e replica.FollowEvent) {
 	if e.Cut != nil {
 		switch {
@@ -109,7 +109,7 @@ func (c *coverage) followed(e replica.FollowEvent) {
 	}
 }
 
-// decided is told of each change of a partition by the controllers.
+// decided counts a partition change.
 func (c *coverage) decided(was, is *partitionState, leaderSet bool) {
 	if is.topic.kind == nil {
 		return

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// decisions is what the controllers have decided, as read off the committed part of the metadata log.
+// decisions is the cluster state replayed from the committed metadata log.
 type decisions struct {
 	w      *world
 	next   int64 // the offset to be read next
@@ -36,7 +36,7 @@ type topicState struct {
 	partitions map[int32]*partitionState
 }
 
-// partitionState is one partition by the controllers' word.
+// partitionState is a partition's state in the metadata log.
 type partitionState struct {
 	topic                         *topicState
 	id                            int32
@@ -48,7 +48,7 @@ type partitionState struct {
 	uncleanIn []int32
 	leaders   map[int32]int32 // by leader epoch
 	evidence  []evidence
-	frontier  *evidence    // the promise that reaches furthest
+	frontier  *evidence    // highest record acknowledged or consumed
 	dirs      []kafka.UUID // of the replicas
 }
 
@@ -58,7 +58,7 @@ func newDecisions(w *world) *decisions {
 	return &decisions{w: w, places: map[int]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{}, alive: map[int32]*brokerState{}}
 }
 
-// follow reads on, from the controller that knows most.
+// follow replays new records from the most up-to-date controller.
 func (d *decisions) follow() error {
 	var from *host
 	end := d.next
@@ -77,7 +77,7 @@ func (d *decisions) follow() error {
 	from.mu.Unlock()
 	f, err := disks.OpenFile("/meta/__cluster_metadata-0/00000000000000000000.log", 0, 0)
 	if err != nil {
-		return nil // it begins later there
+		return nil // its log starts at a later offset
 	}
 	defer f.Close()
 	size, err := f.Size()
@@ -111,7 +111,7 @@ func (d *decisions) follow() error {
 	})
 }
 
-// readBatchesUpTo is readBatches with the size of each, and an end.
+// readBatchesUpTo is like readBatches, but stops at end and also passes each batch's size.
 func readBatchesUpTo(raw []byte, end int64, each func(*readBatch, int) error) error {
 	done := fmt.Errorf("enough")
 	err := readBatches(raw, false, func(b *readBatch) error {
@@ -262,7 +262,7 @@ func (d *decisions) directoryGone(p *partitionState, broker int32) bool {
 	return i >= 0 && !slices.Contains(d.alive[broker].dirs, p.dirs[i])
 }
 
-// uncleanBetween says whether an unclean election lies above epoch from, up to epoch to.
+// uncleanBetween reports whether an epoch in (from, to] began with an unclean election.
 func (p *partitionState) uncleanBetween(from, to int32) bool {
 	for _, e := range p.uncleanIn {
 		if e > from && e <= to {

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// disturb does one thing to the cluster, by the seed's word.
+// injectFault injects one random fault.
 func (w *world) disturb() {
 	w.faults++
 	h := w.hosts[w.rng.IntN(len(w.hosts))]
@@ -83,7 +83,7 @@ func (w *world) downNow() (n int) {
 }
 
 func (w *world) crash(h *host, l *life) {
-	all := w.rng.IntN(12) == 0 // now and then the power of all fails
+	all := w.rng.IntN(12) == 0 // occasionally all hosts lose power
 	if !all && w.downNow() >= 2 {
 		return
 	}
@@ -108,7 +108,7 @@ func (w *world) crash(h *host, l *life) {
 	}
 }
 
-// replaceDisks kills a broker, which comes back with one empty log directory or two; where it is no voter, as a new machine.
+// replaceDisks kills a broker and empties one or both log directories. A non-voter can return as a new machine.
 func (w *world) replaceDisks(h *host, l *life) {
 	if w.downNow() > 0 || !h.crash(l, vfs.LoseNothing, true, w.upTo(10*time.Second)) {
 		return
@@ -123,7 +123,7 @@ func (w *world) replaceDisks(h *host, l *life) {
 	h.wipe(dirs...)
 }
 
-// split blocks ways from or to a host.
+// split blocks links from or to a host.
 func (w *world) split(h *host) {
 	d := w.upTo(20 * time.Second)
 	for _, other := range append(w.hosts, &host{id: clientHost}) {
@@ -142,7 +142,7 @@ func (w *world) split(h *host) {
 	}
 }
 
-// freeze stops all that a host says and hears, as if its process did not run.
+// freeze blocks all of a host's traffic, as if its process were paused.
 func (w *world) freeze(h *host) {
 	d := w.upTo(15 * time.Second)
 	w.lines.say("node %d is paused for %s", h.id, d)
@@ -154,7 +154,7 @@ func (w *world) freeze(h *host) {
 	}
 }
 
-// breakDisk makes operations fail; what is not repaired in place is so by the next start.
+// breakDisk makes disk operations fail, until the next start at the latest.
 func (w *world) breakDisk(h *host, l *life) {
 	if l == nil || w.downNow() >= 2 {
 		return
@@ -162,7 +162,7 @@ func (w *world) breakDisk(h *host, l *life) {
 	b := &brokenDisk{part: []string{"/d1", "/d2", "/d1", "/d2", "/meta"}[w.rng.IntN(5)]}
 	d := w.upTo(12 * time.Second)
 	switch w.rng.IntN(3) {
-	case 0: // no room for a while: writes are taken back
+	case 0: // temporarily full: writes are rolled back
 		b.kind, b.err, b.short = vfs.OpWrite, syscall.ENOSPC, true
 	case 1:
 		b.kind, b.err, b.short = vfs.OpWrite, syscall.EIO, true
@@ -181,8 +181,8 @@ func (w *world) breakDisk(h *host, l *life) {
 
 func (w *world) pauseOf(id int) time.Duration { return time.Duration(id) * time.Second }
 
-// ghost has the last fetches of a process that is dead arrive when another one runs in its place, with an older log: they
-// must count for nothing (KIP-903).
+// ghost delivers a dead process's delayed fetches after the broker has restarted with a shorter log. Leaders must
+// ignore them (KIP-903).
 func (w *world) ghost(h *host, was *life, epoch int64) {
 	c := w.newClient("ghost", uint64(was.number)<<8|uint64(h.id))
 	defer c.close()
@@ -221,7 +221,7 @@ type ghostFetch struct {
 	partition kmsg.FetchRequestTopicPartition
 }
 
-// ledByOthers is what a follower on h that lacks nothing would ask.
+// ledByOthers returns the fetches that a caught-up follower on h would send.
 func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -235,7 +235,7 @@ func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 				continue
 			}
 			one, err := n.Replicas().PartitionByID(t.id, p.id)
-			// A leader that still has the dead process in sync is right to believe it, and it never had these records.
+			// Skip leaders with the dead process still in the ISR: they would rightly trust this forged offset.
 			if err != nil || slices.Contains(one.Role().ISR, int32(h.id)) {
 				continue
 			}

@@ -34,12 +34,12 @@ type host struct {
 	disks *vfs.Mem
 	life  *life
 	lives int
-	down  bool      // on purpose: somebody will start it again
-	loss  time.Time // when what was not synced was lost last
+	down  bool      // stopped on purpose; a restart is scheduled
+	loss  time.Time // last loss of unsynced data
 	wiped time.Time // when a disk was replaced last
 }
 
-// life is one process, from its start to its end.
+// process is one incarnation of a node.
 type life struct {
 	h      *host
 	number int
@@ -51,25 +51,25 @@ type life struct {
 	node   atomic.Pointer[node.Node]
 	ready  atomic.Bool
 	ended  chan struct{}
-	// stopping is closed when a stop that somebody asked for is over; nil while nobody has. h.mu guards it.
+	// stopping is closed when a requested shutdown completes, and is nil until one is requested. h.mu guards it.
 	stopping chan struct{}
 
 	circling sync.Mutex
-	circles  map[*replica.Partition]int // how often in a row a partition's log was found to differ
+	circles  map[*replica.Partition]int // consecutive divergences
 
 	broken   atomic.Pointer[brokenDisk]
-	lagging  atomic.Int64 // nanoseconds that its fetchers hold each answer back: a slow disk of a follower
+	lagging  atomic.Int64 // fetch response delay in ns; models a slow follower
 	skew     atomic.Int64 // nanoseconds by which its clock has jumped
 	failures atomic.Int64 // writes that were failed
-	rotten   atomic.Int32 // in how many of a thousand answers to its fetchers something is wrong
+	rotten   atomic.Int32 // corrupted fetch responses per thousand
 }
 
-// brokenDisk is what is wrong with a disk: operations on names that contain part fail.
+// brokenDisk makes operations fail on paths that contain part.
 type brokenDisk struct {
 	part  string
-	kind  vfs.OpKind // vfs.OpAny: all that change something
+	kind  vfs.OpKind // vfs.OpAny: all mutating operations
 	err   error
-	short bool // writes put down a part
+	short bool // writes are partial
 }
 
 // nodeConfig is what every node is configured with; times are shorter than the defaults, so that more happens.
@@ -120,7 +120,7 @@ func (h *host) start() {
 	h.w.running.Go(func() { l.run(h.w.nodeConfig(h.id)) })
 }
 
-// operation fails what the broken disk fails.
+// operation returns the failure to inject into op, if any.
 func (l *life) operation(op vfs.Operation) *vfs.Failure {
 	b := l.broken.Load()
 	if b == nil || !strings.Contains(op.Name, b.part) {
@@ -171,7 +171,7 @@ func (l *life) run(c *config.Broker) {
 	}
 }
 
-// crash ends a process at once; what its disks have lost is decided by loss. It is started again after a while.
+// crash kills a process, drops unsynced data according to loss, and restarts it after pause.
 func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool {
 	h.mu.Lock()
 	if l == nil || h.life != l {
@@ -191,7 +191,7 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 	return true
 }
 
-// stop ends a process as an operator does, and starts another after a while.
+// stop shuts the process down cleanly and restarts it after pause.
 func (h *host) stop(pause time.Duration) {
 	h.mu.Lock()
 	l := h.life
@@ -237,7 +237,7 @@ func (h *host) wipe(dirs ...string) {
 	h.loss, h.wiped = time.Now(), time.Now()
 }
 
-// lost is when the machine lost records last; flushed: also those that were synced.
+// lost returns when the host last lost records. If flushed is set, only the loss of synced records counts.
 func (h *host) lost(flushed bool) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -253,7 +253,7 @@ func (h *host) now() *life {
 	return h.life
 }
 
-// node is what runs on the machine now, nil if nothing does that has its parts.
+// node returns the running node, or nil if none is assembled.
 func (h *host) node() *node.Node {
 	if l := h.now(); l != nil {
 		return l.node.Load()
@@ -261,7 +261,7 @@ func (h *host) node() *node.Node {
 	return nil
 }
 
-// followed counts what followers do. No leader ever sends what lies below their logs' end, or in an epoch below.
+// followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.
 func (l *life) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
@@ -283,8 +283,7 @@ func (l *life) followed(e replica.FollowEvent) {
 	}
 }
 
-// leader stands between this node's fetchers and their leaders: what they read is late, or has errors that Stele nodes
-// among themselves do not give each other.
+// leader wraps a fetcher's leader to inject delays and errors that Stele leaders never return.
 func (l *life) leader(id int32, inner replica.Leader) replica.Leader {
 	return &badLeader{Leader: inner, l: l, rng: rand.New(rand.NewPCG(l.h.w.seed, uint64(l.h.id)<<32|uint64(l.number)<<16|uint64(id)))}
 }
@@ -320,8 +319,8 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 	return answers, err
 }
 
-// blur takes from a diverging answer what a leader without epochs could not say, or names an epoch that the follower has
-// never heard of. No Stele node answers so. It never makes the follower cut more than the true answer would.
+// blur removes the diverging epoch from a response, or replaces it with one unknown to the follower. Stele leaders do
+// neither. It never causes more truncation than the original response.
 func (b *badLeader) blur(a *replica.Followed) {
 	switch b.rng.IntN(3) {
 	case 0:
@@ -339,13 +338,13 @@ func (b *badLeader) blur(a *replica.Followed) {
 	}
 }
 
-// spoil makes something wrong with an answer that a follower must bear without harm.
+// corrupt damages a response in a way that a follower must tolerate.
 func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
 	if a.Err != nil || a.Diverging {
 		return
 	}
 	switch b.rng.IntN(7) {
-	case 6: // as a leader sends whose reign has just begun anew
+	case 6: // as from a leader that was just re-elected
 		for _, q := range asked {
 			if q.TopicID == a.TopicID && q.Partition == a.Partition && len(a.Records) > batchHeader {
 				a.Records = append([]byte(nil), a.Records...)
@@ -354,7 +353,7 @@ func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
 		}
 	case 0, 1, 2:
 		if len(a.Records) > batchHeader {
-			// Only bytes that the checksum covers: base offset and epoch are the leader's word alone.
+			// Corrupt only bytes covered by the CRC, which excludes the base offset and leader epoch.
 			size := min(len(a.Records), 12+int(binary.BigEndian.Uint32(a.Records[8:])))
 			a.Records = append([]byte(nil), a.Records...)
 			a.Records[21+b.rng.IntN(size-21)] ^= 1 << b.rng.IntN(8)

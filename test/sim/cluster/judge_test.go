@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// judge looks at every replica of every partition, and says what is wrong.
+// checker verifies the invariants on every replica of every partition.
 type judge struct {
 	w       *world
 	truth   map[place]known
@@ -17,10 +17,10 @@ type judge struct {
 	buffer  []byte
 
 	truncations, looks int
-	lost, lostByPower  int // acknowledged or shown records that an unclean election, or the power of all replicas, has cost
+	lost, lostByPower  int // records lost to unclean elections, and to power loss on all replicas
 }
 
-// place is where records must be the same on all replicas (P4, P7).
+// recordKey identifies a record that must be identical on all replicas (P4, P7).
 type place struct {
 	partition *partitionState
 	offset    int64
@@ -33,19 +33,19 @@ type known struct {
 	before    int64 // the offset and epoch of the record before it; -1 where the log began here
 	beforeIn  int32
 	broker    int
-	begins    bool // nothing is known of what was before
+	begins    bool // the preceding record is unknown
 	brokerRun int
 }
 
-// mirror is the log of one replica as it was read last.
+// mirror is the checker's copy of a replica's log.
 type mirror struct {
 	l       *life
 	p       *replica.Partition
 	start   int64 // the log start seen last
 	startIn int32 // a leader epoch in or after which it was set
-	seenIn  int32 // the leader epoch of its role at the last look
+	seenIn  int32 // leader epoch at the last check
 	entries []entry
-	role    int32 // the leader epoch in which it was judged as a leader last
+	role    int32 // last epoch in which it was checked as leader
 }
 
 type mirrorKey struct {
@@ -60,16 +60,16 @@ type entry struct {
 	epoch  int32
 }
 
-// evidence is a record that somebody was promised: it was acknowledged by the rules of acks=all, or a consumer has seen it.
+// evidence is a record that must not be lost, because it was acknowledged with acks=all or consumed.
 type evidence struct {
 	offset int64
 	id     uint64
-	// It was promised in a leader epoch of at least low and at most high.
+	// The record was committed in a leader epoch in [low, high].
 	low, high int32
 	what      string
 	judgedIn  int32 // the leader epoch in which a leader was found to have it
-	// isr was in sync then. When all of them have lost what was not synced since the record was written, so may the record
-	// be; not so where each record is flushed before it is acknowledged.
+	// isr is the ISR at that time. The record may be lost if all its members have since lost unsynced data, unless the
+	// topic flushes before acknowledging.
 	isr []int32
 	at  time.Time // when it was written, or before
 }
@@ -95,7 +95,7 @@ func (m *mirror) at(offset int64) (entry, bool) {
 	return m.entries[i], true
 }
 
-// look reads what is new in all logs, and checks it. whole: everything is read again.
+// check verifies the new records in all logs, or all records if whole is set.
 func (j *judge) look(whole bool) error {
 	j.looks++
 	for key := range j.mirrors {
@@ -171,7 +171,7 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	if whole {
 		m.entries = m.entries[:0]
 	}
-	// What was read stays unless it was cut: the record before the end then has another epoch.
+	// Keep the mirrored records unless the log was truncated, which changes the epoch at the last mirrored offset.
 	had := len(m.entries)
 	for n := len(m.entries); n > 0; n-- {
 		last := m.entries[n-1]
@@ -186,9 +186,9 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	if len(m.entries) < had {
 		j.truncations++
 	}
-	// An empty log may take the whole of a batch that begins below it, and one that was cut may begin again anywhere.
+	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
 	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible && !p.uncleanBetween(m.startIn, p.leaderEpoch)
-	if pos.LogStart != start && seenBefore { // by the replica's own word: it may be many epochs behind the controllers
+	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
 	}
 	m.seenIn = one.Role().LeaderEpoch
@@ -203,7 +203,7 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	for {
 		raw, err := one.ReadLog(max(m.end(), pos.LogStart), j.space())
 		if err != nil {
-			return nil, pos, nil // cut, closed or moved while it was read: next time
+			return nil, pos, nil // truncated, closed or moved meanwhile; retry later
 		}
 		if len(raw) == 0 {
 			return m, pos, nil
@@ -236,7 +236,7 @@ func (j *judge) space() []byte {
 	return j.buffer[:0]
 }
 
-// take adds a batch to a mirror (P1), and holds it against what other replicas have there (P4, P7).
+// take adds a batch to a mirror (P1) and compares it with the other replicas (P4, P7).
 func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 	if len(b.records) == 0 {
 		return nil
@@ -272,13 +272,13 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 	return nil
 }
 
-// leads checks a leader: that it is the one (P3), that it has what was promised (P5), and that the in-sync replicas have
-// what it shows (P6).
+// leads checks that a leader is unique (P3), has all committed records (P5), and exposes only records that the ISR has
+// (P6).
 func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
 	if leader, ok := p.leaders[role.LeaderEpoch]; ok && int(leader) != m.l.h.id {
 		return fmt.Errorf("P3: the controllers have made broker %d leader of that epoch", leader)
 	} else if !ok {
-		return nil // decided, and not read off the log yet
+		return nil // the checker has not replayed this epoch yet
 	}
 	for i := range p.evidence {
 		if err := j.has(m, p, &p.evidence[i], role.LeaderEpoch, hw); err != nil {
@@ -295,7 +295,7 @@ func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) e
 		}
 		l := j.w.hosts[id-1].now()
 		if l == nil || !l.ready.Load() {
-			continue // before it is registered, what it has may be less than the controllers believe
+			continue // may lack records until it has registered
 		}
 		one, err := l.node.Load().Replicas().PartitionByID(p.topic.id, p.id)
 		if err != nil || one.Err() != nil {
@@ -313,7 +313,7 @@ func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) e
 	return nil
 }
 
-// has checks one promise against a leader's log.
+// has checks that a leader's log contains a committed record.
 func (j *judge) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
 	if v.judgedIn >= epoch || v.offset < m.start {
 		return nil
@@ -328,7 +328,7 @@ func (j *judge) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw i
 		return nil
 	}
 	if epoch <= v.high {
-		return nil // by a leader that was there already: its log may be cut yet
+		return nil // an older leader, whose log may still be truncated
 	}
 	if p.uncleanBetween(v.low, epoch) {
 		j.lost++

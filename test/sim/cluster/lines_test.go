@@ -13,7 +13,7 @@ import (
 // lines keeps the last log lines of all nodes, to be shown with a failure.
 type lines struct {
 	coverage *coverage
-	swapped  atomic.Bool // a copy has taken a log's place since that was asked last
+	swapped  atomic.Bool // a future replica was promoted since the last check
 
 	mu    sync.Mutex
 	began time.Time
@@ -45,7 +45,7 @@ func (l *lines) add(one line) {
 	l.next = (l.next + 1) % keptLines
 }
 
-// say adds a line of the simulator's own.
+// logf adds a line from the simulator.
 func (l *lines) say(format string, args ...any) {
 	l.add(line{who: "sim", text: fmt.Sprintf(format, args...)})
 }
@@ -79,7 +79,7 @@ func (h *lineHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h *lineHandler) WithGroup(string) slog.Handler { return h }
 
-// dump is the text of all that is kept.
+// dump returns the retained lines.
 func (l *lines) dump() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

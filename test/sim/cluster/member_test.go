@@ -11,8 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ledger is what the members of one group have committed: one of them at a time, since only the one to whom a partition
-// is assigned in the present generation may.
+// groupCommits tracks a group's commits. Only a partition's owner in the current generation can commit it.
 type ledger struct {
 	mu    sync.Mutex
 	state map[int32]*committed
@@ -60,7 +59,7 @@ func (m *member) run(ctx context.Context) {
 	}
 }
 
-// join enters the group and gets partitions. Its leader deals them out in turn.
+// join joins the group and gets an assignment. The leader assigns round-robin.
 func (m *member) join(ctx context.Context) bool {
 	if !m.commits.find(ctx) {
 		return false
@@ -122,7 +121,7 @@ func (m *member) join(ctx context.Context) bool {
 	return true
 }
 
-// goesOn says whether an answer of the coordinator lets the member go on as it is; else it is to join, perhaps anew.
+// goesOn reports whether the member can continue without rejoining after this error code.
 func (m *member) goesOn(code int16) bool {
 	switch err := kerr.ErrorForCode(code); {
 	case err == nil:
@@ -145,7 +144,7 @@ func (m *member) heartbeat(ctx context.Context) bool {
 	resp, err := m.ask(ctx, m.commits.coord, 3*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
-		return true // it may be found elsewhere, and go on
+		return true // the coordinator may have moved
 	}
 	return m.goesOn(resp.(*kmsg.HeartbeatResponse).ErrorCode)
 }
@@ -207,7 +206,7 @@ func (m *member) resume(ctx context.Context) bool {
 	return true
 }
 
-// judge holds what the group has against what was committed.
+// check compares a fetched offset with the group's commits.
 func (m *member) judge(partition int32, got oneCommit) {
 	unclean := m.w.uncleanOffsets()
 	m.ledger.mu.Lock()
@@ -248,7 +247,7 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	}
 	s.count++
 	one := &oneCommit{at.offset, at.epoch, fmt.Sprintf("%s-%d", m.name, s.count)}
-	// Until it is answered nobody knows: another member may be given it already.
+	// Another member may fetch this commit before it is acknowledged.
 	s.unsure = append(s.unsure, one)
 	m.ledger.mu.Unlock()
 	req := kmsg.NewPtrOffsetCommitRequest()

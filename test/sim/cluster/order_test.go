@@ -6,12 +6,11 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Linearizability of a partition. Records are unique and every answer names its offsets, so there is one candidate for
-// the sequential order, that of the offsets, and no search is needed. The judge checks that all agree on it (P4, P5).
-// What is left is checked here: that it agrees with real time. An operation that begins after another was complete
-// comes after it.
+// This file checks that partitions are linearizable. Offsets give the only candidate order, and the checker verifies
+// that replicas agree on it (P4, P5). It remains to check real time: an operation that starts after another has
+// completed must be ordered after it.
 
-// advance notes that an operation is complete which has written or read the log up to v.
+// advance records that a completed operation wrote or read the log up to v.
 func (p *partitionState) advance(v evidence) {
 	if f := p.frontier; f == nil || v.low > f.high || v.offset > f.offset {
 		p.frontier = &v
@@ -22,7 +21,7 @@ func (p *partitionState) advance(v evidence) {
 type call struct {
 	w      *world
 	p      *partitionState
-	before *evidence // what was complete then; nil: nothing
+	before *evidence // the frontier when the call began, or nil
 }
 
 func (w *world) begin(topic kafka.UUID, partition int) call {
@@ -40,15 +39,15 @@ func (c call) produced(epoch int32, base int64) {
 	c.after("order: a produce lands behind what was complete before it", epoch, base)
 }
 
-// listed ends a ListOffsets for the latest offset (KIP-207). A leader that does not know yet that it was deposed
-// answers from the past, and the epoch of the request says so.
+// listed completes a ListOffsets call for the latest offset (KIP-207). A deposed leader may return a stale offset,
+// which the request's epoch reveals.
 func (c call) listed(epoch int32, latest int64) {
 	if c.before != nil && epoch >= c.before.high {
 		c.after("order: a fetch or a listing sees what was complete before it", epoch, latest)
 	}
 }
 
-// fetched ends a fetch. The high watermark of a new leader may lag that of the old one, so only one reign is compared.
+// fetched completes a fetch. A new leader's high watermark may lag, so it is compared only within one leader epoch.
 func (c call) fetched(epoch int32, highWatermark int64) {
 	if c.before != nil && epoch == c.before.low {
 		c.listed(epoch, highWatermark)
@@ -69,7 +68,7 @@ func (c call) after(rule string, epoch int32, offset int64) {
 	if err := w.decided.follow(); err != nil {
 		w.failLocked(err)
 	}
-	// Of an epoch that no running controller can tell of it is not known whether it began cleanly.
+	// An epoch that the checker has not replayed may have begun with an unclean election.
 	if epoch > c.p.leaderEpoch || c.p.uncleanBetween(min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
 		return
 	}

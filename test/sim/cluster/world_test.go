@@ -23,7 +23,7 @@ import (
 // world is one run of the simulator.
 type world struct {
 	seed        uint64
-	rng         *rand.Rand // of the faults; the main goroutine's
+	rng         *rand.Rand // for faults; main goroutine only
 	controllers int
 	settings    []string // override those of nodeConfig
 	eligible    bool     // eligible leader replicas are kept
@@ -34,7 +34,7 @@ type world struct {
 	decided     *decisions
 	judge       *judge
 	coverage    *coverage
-	quiet       chan struct{} // closed when faults are over: whatever waits to heal does so at once
+	quiet       chan struct{} // closed when faults end, to trigger pending repairs
 	running     sync.WaitGroup
 	over        atomic.Bool // no process is started any more
 	load        context.Context
@@ -89,7 +89,7 @@ func (w *world) kindOf(name string) *topicKind {
 	return nil
 }
 
-// fail notes the first thing that is wrong; the run ends soon.
+// fail records the first failure, which ends the run.
 func (w *world) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -122,7 +122,7 @@ func (w *world) after(d time.Duration, f func()) {
 	})
 }
 
-// partition finds what the controllers say of a partition.
+// partition returns a partition's state in the metadata log.
 func (w *world) partition(id kafka.UUID, partition int32) *partitionState {
 	t := w.decided.topics[id]
 	if t == nil {
@@ -131,7 +131,7 @@ func (w *world) partition(id kafka.UUID, partition int32) *partitionState {
 	return t.partitions[partition]
 }
 
-// promise keeps a record that must not be lost.
+// promise registers records that must not be lost.
 func (w *world) promise(topic kafka.UUID, partition int32, all ...evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -141,15 +141,15 @@ func (w *world) promise(topic kafka.UUID, partition int32, all ...evidence) {
 	}
 }
 
-// acknowledged takes an acknowledgement of acks=all: each record is a promise from now on. since is the leader epoch that
-// the node knew when it was asked.
+// acknowledged registers records acknowledged with acks=all. since is the node's leader epoch at the time of the
+// request.
 func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32, base int64, ids []uint64) {
 	found := w.written(node, topic, partition, base, ids)
 	if len(found) == len(ids) {
 		w.promise(topic, partition, found...)
 		return
 	}
-	// The leader has ended, or does not lead any more, since it answered; or it has acknowledged what it has not.
+	// The leader has stopped or resigned since responding, or it acknowledged records that it lacks.
 	w.unplaced.Add(1)
 	w.lines.say("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
 	w.mu.Lock()
@@ -218,7 +218,7 @@ func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.
 	return nil
 }
 
-// roleAt is what a node believes of a partition: no epoch and nobody in sync if it has none.
+// roleAt returns a node's view of a partition, with no epoch or ISR if it has no replica.
 func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderAndISR {
 	if one := w.replicaAt(node, topic, partition); one != nil {
 		return one.Role().LeaderAndISR
@@ -226,8 +226,8 @@ func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderA
 	return core.LeaderAndISR{LeaderEpoch: core.NoEpoch}
 }
 
-// allLost says whether every replica that was in sync has lost what was not synced since. Where no eligible leaders are
-// kept, the last one in sync leads again with what it has: then it is enough that one who has led since had lost it.
+// allLost reports whether every ISR member has lost unsynced data since v. Without eligible leader replicas the last
+// ISR member is re-elected regardless, so a loss on any later leader suffices.
 func (w *world) allLost(p *partitionState, v *evidence) bool {
 	flushed := p.topic.kind != nil && p.topic.kind.flush
 	if !w.eligible {
@@ -268,14 +268,14 @@ func (w *world) offsets() (p *partitionState, now evidence) {
 	defer w.mu.Unlock()
 	for _, t := range w.decided.topics {
 		if p := t.partitions[0]; t.kind == nil && p != nil {
-			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // a commit's patience
+			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // commit timeout
 		}
 	}
 	return nil, now
 }
 
-// coordinates says whether that node coordinates the groups by the controllers' word. One that has not heard yet that it
-// does not any more goes on to answer with what it has, here as in Kafka.
+// coordinates reports whether the metadata log names node as the group coordinator. As in Kafka, a deposed coordinator
+// serves stale offsets until it learns of the change.
 func (w *world) coordinates(node int) bool {
 	p, _ := w.offsets()
 	w.mu.Lock()
@@ -300,7 +300,7 @@ func (w *world) topicGone(id kafka.UUID) bool {
 
 const (
 	faultTime = 10 * time.Minute
-	// healTime is how long a healed cluster may take to be whole again.
+	// healTime bounds convergence after faults end.
 	healTime = 3 * time.Minute
 )
 
@@ -439,7 +439,7 @@ func (w *world) startClients() {
 	}
 }
 
-// startAdmin begins what operators and groups do.
+// startAdmin starts the admin and group workloads.
 func (w *world) startAdmin() {
 	a := &admin{client: w.newClient("admin", 50)}
 	w.running.Go(func() { a.run(w.load) })
@@ -466,7 +466,7 @@ func (w *world) heal() {
 	}
 }
 
-// converge waits until all replicas are whole, and checks that they are the same.
+// converge waits until all replicas have caught up and checks that they are identical.
 func (w *world) converge() {
 	operator := &admin{client: w.newClient("operator", 51)}
 	defer operator.close()
@@ -487,7 +487,7 @@ func (w *world) converge() {
 	w.fail(fmt.Errorf("not whole %s after all faults were over: %s", healTime, why))
 }
 
-// notWhole says what is missing, "" if nothing is.
+// notConverged returns why the cluster has not converged, or "".
 func (w *world) notWhole() string {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {
@@ -521,8 +521,7 @@ func (w *world) notWhole() string {
 	return ""
 }
 
-// census compares the replicas of each partition, record by record, and counts: each promise is kept, each id is there once,
-// and those of one producer are in order.
+// checkFinal checks that replicas are identical and hold every committed record once, in producer order.
 func (w *world) census() {
 	for _, t := range w.decided.topics {
 		if t.deleted || w.failure() != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// admin is an administrator: one operation after another, each brought to whoever is thought to be the active controller.
+// admin sends operations one at a time to the presumed active controller.
 type admin struct {
 	w      *world
 	id     int32
@@ -23,13 +23,13 @@ const (
 	userNames  = 3
 )
 
-// operation is one that an administrator makes; in and out are for the history, in nil where it has no model.
+// operation is an admin request. in is its history input, or nil if it is not modeled.
 type operation struct {
 	key  string
 	in   *input
 	what string
 	run  func(c *controller.Controller, at controller.At) controller.Result
-	// read turns the reply into what the model says of it.
+	// read converts the reply to the model's output.
 	read func(reply any) output
 }
 
@@ -43,7 +43,7 @@ func (a *admin) next() {
 	a.try(r, op, called, 0)
 }
 
-// try brings the request to one controller after another until one has carried it out, or may have.
+// try sends the request to each controller in turn until one may have executed it.
 func (a *admin) try(r *request, op *operation, called time.Duration, attempts int) {
 	if a.leader < 0 {
 		a.leader = pick(a.w.loop, a.w.serverIDs)
@@ -84,7 +84,7 @@ func (op *operation) result(x answer) output {
 	return op.read(x.reply)
 }
 
-// cause is the fault without its text.
+// cause strips the message from a controller error.
 func cause(err error) error {
 	var fault *controller.Error
 	if errors.As(err, &fault) && fault != nil {
@@ -203,7 +203,7 @@ func (a *admin) configure(kind int8, name string) *operation {
 	}}
 }
 
-// look reads a topic, or a register, as everything before left it.
+// look is a linearizable read of a topic or register.
 func (a *admin) look(name string) *operation {
 	key := name
 	switch {

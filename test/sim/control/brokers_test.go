@@ -42,7 +42,7 @@ type broker struct {
 	applied     int
 }
 
-// loading is a snapshot on its way.
+// loading is a snapshot download in progress.
 type loading struct {
 	id    kmsg.FetchResponseTopicPartitionSnapshotID
 	bytes []byte
@@ -64,7 +64,7 @@ func (b *broker) start() {
 	b.lead(b.life)
 }
 
-// crash ends the process; clean says that it was let go.
+// crash ends the process. clean marks a completed controlled shutdown.
 func (b *broker) crash(clean bool) {
 	if !b.up {
 		return
@@ -79,7 +79,7 @@ func (b *broker) crash(clean bool) {
 	}
 	b.w.note("broker %d ends, clean %v", b.id, clean)
 	life, epoch := b.life, b.epoch
-	// The active controller sees the connection closed, and looks whether anybody listens.
+	// The active controller sees the connection close and probes the listener.
 	for _, id := range b.w.serverIDs {
 		s := b.w.servers[id]
 		if epoch < 0 || !b.w.chance(60) {
@@ -105,7 +105,7 @@ func (b *broker) crash(clean bool) {
 	})
 }
 
-// target is the controller to ask: the leader, or anybody.
+// target returns the quorum leader if known, or else any controller.
 func (b *broker) target() int32 {
 	if b.leader >= 0 && b.w.servers[b.leader] != nil {
 		return b.leader
@@ -162,7 +162,7 @@ func (b *broker) fetched(resp *kmsg.FetchResponse, next func(time.Duration), los
 	}
 	switch {
 	case p.ErrorCode != 0 && p.CurrentLeader.LeaderID < 0:
-		lost() // it was the leader, and does not know who is: others do
+		lost() // a former leader that does not know its successor
 	case p.ErrorCode != 0:
 		next(b.w.between(20*time.Millisecond, 100*time.Millisecond))
 	case p.DivergingEpoch.Epoch >= 0:
@@ -185,7 +185,7 @@ func (b *broker) fetched(resp *kmsg.FetchResponse, next func(time.Duration), los
 	}
 }
 
-// learn takes over who leads; false if the answer is of an epoch that is over.
+// learn updates the known leader. It returns false for a stale epoch.
 func (b *broker) learn(leader, epoch int32) bool {
 	switch {
 	case epoch < b.leaderEpoch:
@@ -200,7 +200,7 @@ func (b *broker) learn(leader, epoch int32) bool {
 	return true
 }
 
-// apply lengthens the copy by one batch, which must be the truth's.
+// apply replays one batch, which must match the reference log.
 func (b *broker) apply(one record.Batch) {
 	k := b.w.check
 	if one.BaseOffset() != b.end {
@@ -288,7 +288,7 @@ func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), los
 	})
 }
 
-// load begins anew with a snapshot.
+// load replaces the broker's metadata with a snapshot.
 func (b *broker) load(l *loading) {
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	for one := range split(l.bytes) {
@@ -317,7 +317,7 @@ func (b *broker) load(l *loading) {
 	}
 }
 
-// fencing holds a controller to it that a broker's request is carried out only under its present epoch.
+// fencing returns a check that a request executes only under the current broker epoch.
 func (b *broker) fencing(epoch int64) func(*metadata.Image) error {
 	return func(before *metadata.Image) error {
 		if now, ok := before.Broker(b.id); !ok || now.Epoch != epoch {
@@ -403,7 +403,7 @@ func (b *broker) register(life int, next func(time.Duration)) {
 	})
 }
 
-// lead plays the leader of partitions: from time to time one wishes for another in-sync set.
+// lead acts as a partition leader that periodically requests ISR changes.
 func (b *broker) lead(life int) {
 	if !b.alive(life) {
 		return
@@ -504,7 +504,7 @@ func (b *broker) allocate() {
 	})
 }
 
-// assign tells where some replicas are.
+// assign sends AssignReplicasToDirs for some replicas.
 func (b *broker) assign() {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = b.id, b.epoch

@@ -13,24 +13,25 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// batch is a batch of the metadata log that somebody has held to be committed, and what the cluster is after it.
+// batch is a committed metadata batch and the resulting image.
 type batch struct {
 	raw   record.Batch
 	image *metadata.Image
 }
 
-// checker knows the truth: the metadata log as whoever committed each offset first had it.
+// checker holds the reference log: each metadata batch as seen on the first controller to commit it.
 type checker struct {
 	w     *world
 	truth []batch
 	end   int64
 	image *metadata.Image
-	// first is the first committed offset of each leader epoch, leaders who led in it.
+	// first and leaders hold the first committed offset and the leader of each epoch.
 	first   map[int32]int64
 	leaders map[int32]int32
-	// leads is who leads a partition in an epoch.
+	// leads holds the leader by partition and epoch.
 	leads map[lead]int32
-	// claims wait for the end of the step, late ones, of a process that ended in it, until the truth has come so far.
+	// claims are checked at the end of the step. late holds those of exited processes until the reference log reaches
+	// them.
 	claims, late []claim
 	voters       []metadata.VotersEntry // as of the last change that was committed
 	blocks       map[int64]bool         // starts of blocks of producer ids that were given out
@@ -39,7 +40,7 @@ type checker struct {
 	looks        int
 }
 
-// claim is to be checked where the truth has come up to an offset.
+// claim is a check deferred until the reference log reaches an offset.
 type claim struct {
 	end   int64
 	check func()
@@ -56,7 +57,7 @@ func newChecker(w *world) *checker {
 		brokerEpochs: map[int64]kafka.UUID{}, topicIDs: map[kafka.UUID]bool{}}
 }
 
-// after looks at a controller after its turn.
+// after checks a controller after its step.
 func (k *checker) after(s *server) {
 	st := s.core.Status()
 	if st.Leading {
@@ -90,18 +91,18 @@ func (k *checker) after(s *server) {
 	})
 }
 
-// ended is for a process that has ended in the middle of its turn: nobody may have seen yet what it had committed.
+// ended handles a process that exited mid-step, whose commits may not have been observed yet.
 func (k *checker) ended() {
 	k.late = append(k.late, k.claims...)
 	k.claims = nil
 }
 
-// committed compares what a controller holds as committed with the truth, and lengthens that.
+// committed compares a controller's committed log with the reference log and extends the latter.
 func (k *checker) committed(s *server, highWatermark int64) {
 	view := s.core.Log().View()
 	defer view.Release()
 	if view.LogStartOffset > s.seen || s.seen < 0 {
-		// It has just started, or was brought here by a snapshot.
+		// The controller just started or installed a snapshot.
 		s.seen = view.LogStartOffset
 		k.sameImage(fmt.Sprintf("controller %d", s.id), s.core.Committed())
 	}
@@ -118,7 +119,7 @@ func (k *checker) committed(s *server, highWatermark int64) {
 	}
 }
 
-// take takes one batch that a controller holds as committed.
+// take processes one committed batch.
 func (k *checker) take(s *server, b record.Batch) {
 	if b.BaseOffset() < k.end {
 		if i, ok := k.find(b.BaseOffset()); !ok || !bytes.Equal(k.truth[i].raw, b) {
@@ -159,7 +160,7 @@ func (k *checker) take(s *server, b record.Batch) {
 	k.cluster(before, k.image, delta)
 }
 
-// unique demands that no broker epoch and no topic id is given out twice.
+// unique checks that broker epochs and topic IDs are never reused.
 func (k *checker) unique(rec metadata.Record) {
 	switch r := rec.(type) {
 	case *metadata.RegisterBrokerRecord:
@@ -208,7 +209,7 @@ func (k *checker) control(b record.Batch) {
 	}
 }
 
-// cluster checks what must hold of the cluster after a batch.
+// cluster checks the metadata invariants after a batch.
 func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) {
 	for id, change := range delta.Topics {
 		topic, ok := after.TopicByID(id)
@@ -236,7 +237,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 			if p.LeaderEpoch < was.LeaderEpoch || p.PartitionEpoch <= was.PartitionEpoch || p.Leader != was.Leader && p.LeaderEpoch == was.LeaderEpoch {
 				k.w.fail("%s-%d: epochs %d/%d with leader %d follow %d/%d with leader %d", topic.Name, number, p.LeaderEpoch, p.PartitionEpoch, p.Leader, was.LeaderEpoch, was.PartitionEpoch, was.Leader)
 			}
-			// A move that ends with the leader's own word lets a replica in and makes it the leader at once.
+			// An AlterPartition that completes a reassignment can add a replica to the ISR and elect it in one change.
 			clean := was.Reassigning() || len(p.Replicas) == 1 || p.Leader == was.Leader || slices.Contains(was.ISR, p.Leader) || slices.Contains(was.ELR, p.Leader)
 			if p.Leader != metadata.NoLeader && !clean && p.RecoveryState != metadata.Recovering {
 				k.w.fail("%s-%d: %d is elected, which was not in sync (%v) nor eligible (%v), as if nothing could be lost", topic.Name, number, p.Leader, was.ISR, was.ELR)
@@ -257,7 +258,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 	}
 }
 
-// oneLeader is P3.
+// oneLeader checks that a partition has one leader per epoch (P3).
 func (k *checker) oneLeader(topic kafka.UUID, p *metadata.Partition) {
 	at := lead{topic, p.ID, p.LeaderEpoch}
 	if other, ok := k.leads[at]; ok && other != p.Leader {
@@ -266,7 +267,7 @@ func (k *checker) oneLeader(topic kafka.UUID, p *metadata.Partition) {
 	k.leads[at] = p.Leader
 }
 
-// complete demands that a new leader has all that was ever committed.
+// complete checks that a new leader has every committed record.
 func (k *checker) complete(s *server) {
 	view := s.core.Log().View()
 	defer view.Release()
@@ -286,7 +287,7 @@ func (k *checker) find(offset int64) (int, bool) {
 	return i, i < len(k.truth) && k.truth[i].raw.BaseOffset() == offset
 }
 
-// imageAt is the cluster before an offset, which must be between two batches; nil if it is not, or not committed.
+// imageAt returns the image before end, or nil if end is not a committed batch boundary.
 func (k *checker) imageAt(end int64) *metadata.Image {
 	if end == 0 {
 		return metadata.EmptyImage()
@@ -298,18 +299,18 @@ func (k *checker) imageAt(end int64) *metadata.Image {
 	return k.truth[i].image
 }
 
-// sameImage demands that an image is the truth at its offset.
+// sameImage checks an image against the reference log at its offset.
 func (k *checker) sameImage(whose string, img *metadata.Image) {
 	want := k.imageAt(img.Offset() + 1)
 	if img.Offset() >= k.end {
-		return // nobody else has it yet; what it holds is compared by and by
+		return // ahead of the reference log; compared later
 	}
 	if want == nil {
 		k.w.fail("the image of %s ends at offset %d, in the middle of a batch", whose, img.Offset())
 		return
 	}
 	if want.InTransaction() {
-		return // what is shown stands before it
+		return // the published image is older
 	}
 	a, err1 := img.Encoded()
 	b, err2 := want.Encoded()

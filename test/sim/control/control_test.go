@@ -36,10 +36,10 @@ type world struct {
 	counts    map[string]int
 	serial    int // of values that administrators set
 	calm      bool
-	changing  bool // the operator waits for an answer
+	changing  bool // a voter change is in flight
 }
 
-// count is a number that the totals show, and that is part of the trace.
+// count increments a counter and adds it to the trace.
 func (w *world) count(what string) {
 	w.counts[what]++
 	w.mark(what)
@@ -76,9 +76,9 @@ func newWorld(seed uint64) *world {
 	return w
 }
 
-// run is one run: trouble for a while, then calm, in which everything must come to rest.
+// run injects faults for the given time and then requires the cluster to converge.
 func run(t *testing.T, seed uint64, trouble time.Duration) *world {
-	// Raft draws its timeouts there.
+	// Raft draws its election timeouts from crypto/rand.
 	cryptotest.SetGlobalRandom(t, seed)
 	w := newWorld(seed)
 	for _, id := range w.serverIDs {
@@ -106,7 +106,7 @@ func run(t *testing.T, seed uint64, trouble time.Duration) *world {
 	return w
 }
 
-// until goes on until something holds.
+// until runs events until holds returns true.
 func (w *world) until(holds func() bool, within time.Duration, or string) {
 	for deadline := w.now + within; w.err == nil && !holds(); {
 		if w.now > deadline {
@@ -117,7 +117,7 @@ func (w *world) until(holds func() bool, within time.Duration, or string) {
 	}
 }
 
-// settle heals everything and demands that the cluster comes to rest.
+// settle removes all faults and checks that the cluster converges.
 func (w *world) settle() {
 	w.calm = true
 	w.note("calm")
@@ -151,7 +151,7 @@ func (w *world) settle() {
 	}
 }
 
-// rested says what is not at rest; mark is an offset that everybody must have reached.
+// converged returns an error unless the cluster is stable and every node has reached offset mark.
 func (w *world) rested(mark int64, answered int) error {
 	if n := len(w.check.late); n > 0 {
 		return fmt.Errorf("%d things were answered that nobody has committed", n)
@@ -221,12 +221,11 @@ func number(t *testing.T, name string, def uint64) uint64 {
 }
 
 func TestM060_ControlSim(t *testing.T) {
-	// Whatever network, disks, clocks, processes and administrators do, after every step: one leader for each partition and epoch,
-	// no committed record lost or changed, one active controller in each epoch, every broker's image a prefix of the truth;
-	// every broker epoch and topic id unique;
-	// what is answered is committed, and was computed on the truth, under the broker's present epoch. Healed, the cluster comes
-	// to rest, and what administrators have seen is linearizable. SEEDS says how many runs, SEED runs one alone, FROM says
-	// where to begin.
+	// The control plane keeps its invariants under network, disk, clock and process faults. Each epoch has one
+	// partition leader and one active controller; committed records never change; broker images are prefixes of the
+	// committed log; broker epochs and topic IDs are unique; and responses are committed and computed on committed
+	// state under the current broker epoch. The healed cluster converges, and the admin history is linearizable. SEEDS
+	// is the number of runs, FROM the first seed, and SEED selects one.
 	first, runs := number(t, "FROM", 1), number(t, "SEEDS", 3)
 	if os.Getenv("SEED") != "" {
 		first, runs = number(t, "SEED", 1), 1

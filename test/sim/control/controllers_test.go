@@ -64,19 +64,19 @@ type server struct {
 	mem  *vfs.Mem
 	disk *vfs.Fault
 	dir  kafka.UUID // of the disk, as the process has read it
-	// once is the directories of this machine that were voters: one that was removed must not be added again.
+	// once holds this machine's directories that have been voters. A removed one must not be added again.
 	once    map[kafka.UUID]bool
 	emptied bool // the disk is new, and no process has read it
 	manual  bool // the operator removes the wiped voter, and does not wait for the automatic replacement
 	// readyAt is the high watermark at which this replacement of a voter is ready; 0: it is, -1: not known yet.
 	readyAt int64
 
-	// The clock: what it showed at boot, and how many thousandths of a second it takes for each millisecond.
+	// The clock's value at boot and its rate in thousandths.
 	booted time.Duration
 	shown  time.Duration
 	rate   int64
 
-	life      int // of processes
+	life      int // process incarnation
 	up        bool
 	core      *quorum.Core
 	formation *quorum.Formation
@@ -91,13 +91,13 @@ type server struct {
 	lag       time.Duration // how long the disk took in this turn
 
 	// Faults of the disk.
-	crashIn int // changes until the power goes; 0: it does not
-	failIn  int // changes until the disk fails for good; 0: it does not
+	crashIn int // writes until power loss; 0 disables
+	failIn  int // writes until permanent failure; 0 disables
 	dying   bool
 	failing bool
 	slow    time.Duration // how long a sync takes at most
 
-	// What the checker has seen of this life.
+	// Checker state for this incarnation.
 	seen  int64 // end of the committed log that was compared
 	term  int32
 	image *metadata.Image
@@ -196,7 +196,7 @@ func (s *server) boot() error {
 	return nil
 }
 
-// format makes an empty disk a controller's, and reads whose it is.
+// format formats an empty disk and reads its directory ID.
 func (s *server) format() error {
 	s.emptied = false
 	raw, err := vfs.ReadFile(s.disk, idFile)
@@ -240,7 +240,7 @@ func (s *server) formatNoVoter() error {
 	})
 }
 
-// askAround asks the other voters what they know, until the quorum is formed.
+// pollVoters requests the other voters' state until the quorum is formed.
 func (s *server) askAround(life int) {
 	if !s.alive(life) || s.formation == nil {
 		return
@@ -277,7 +277,7 @@ func (s *server) askAround(life int) {
 	s.w.after(50*time.Millisecond, func() { s.askAround(life) })
 }
 
-// decide follows what the formation has come to.
+// decide acts on the outcome of quorum formation.
 func (s *server) decide() {
 	voters, _, err := s.formation.Decide()
 	var emptied *quorum.EmptiedDiskError
@@ -334,7 +334,7 @@ func (s *server) open() error {
 	return nil
 }
 
-// beside writes a snapshot later, and reports it later still.
+// beside simulates a background snapshot write with delayed completion.
 func (s *server) beside(life int, work func()) {
 	s.writing = work
 	s.w.after(s.w.between(0, 30*time.Millisecond), func() {
@@ -358,7 +358,7 @@ func (s *server) beside(life int, work func()) {
 
 func (s *server) alive(life int) bool { return s.up && s.life == life }
 
-// post has the process do something when it can, and then take its turn.
+// post queues f for the process's next step.
 func (s *server) post(f func() error) {
 	if s.up && s.core != nil {
 		s.inbox = append(s.inbox, f)
@@ -366,13 +366,13 @@ func (s *server) post(f func() error) {
 	}
 }
 
-// ask brings a request to the controller.
+// submit queues a request for the controller.
 func (s *server) ask(r *quorum.Request) {
 	s.asked = append(s.asked, r)
 	s.run()
 }
 
-// run does what has come in, unless the process stands still.
+// run handles queued work unless the process is paused.
 func (s *server) run() {
 	if s.running || !s.up || s.core == nil || s.w.err != nil {
 		return
@@ -390,7 +390,7 @@ func (s *server) run() {
 		}
 		return
 	}
-	// Which of what waits comes first is anybody's guess, as where a process selects among channels.
+	// Randomize the order, as a select statement would.
 	inbox, asked := s.inbox, s.asked
 	s.inbox, s.asked = nil, nil
 	switch {
@@ -423,7 +423,7 @@ func (s *server) run() {
 	s.sleep()
 }
 
-// sleep sees to it that the process wakes when it wants to.
+// sleep schedules the process's next wakeup.
 func (s *server) sleep() {
 	if !s.up || s.core == nil {
 		return
@@ -442,7 +442,7 @@ func (s *server) sleep() {
 	})
 }
 
-// failed is the end of a process whose disk has failed, or lost its power; anything else must not happen.
+// failed ends a process after an injected disk failure or power loss. Any other error fails the run.
 func (s *server) failed(err error) {
 	s.w.check.ended()
 	switch {
@@ -469,7 +469,7 @@ func (s *server) crash(loss vfs.Loss) {
 	s.end(loss)
 }
 
-// stop ends the process as it wants to be ended.
+// stop shuts the process down cleanly.
 func (s *server) stop() {
 	if !s.up || s.core == nil {
 		return
@@ -483,7 +483,7 @@ func (s *server) stop() {
 	s.end(vfs.LoseNothing)
 }
 
-// close closes the core, which waits for a snapshot that is being written: on one loop that has to be written first.
+// close closes the core. It writes any pending snapshot first, because waiting for it would block the event loop.
 func (s *server) close(cause error) error {
 	s.running = true
 	defer func() { s.running = false }()
@@ -501,7 +501,7 @@ func (s *server) end(loss vfs.Loss) {
 	if loss != vfs.LoseNothing {
 		s.mem = s.mem.CrashClone(loss, s.w.rng.Uint64())
 	}
-	// Who had a connection sees that it is closed, and looks whether anybody listens.
+	// Peers see their connections close and probe the listener.
 	for _, id := range s.w.serverIDs {
 		peer := s.w.servers[id]
 		if peer == s || !s.w.chance(70) {
@@ -520,7 +520,7 @@ func (s *server) end(loss vfs.Loss) {
 	})
 }
 
-// transport brings what one server's raft says to others.
+// transport delivers a server's Raft messages.
 type transport struct{ s *server }
 
 func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
@@ -573,7 +573,7 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 	}
 }
 
-// take takes a message as Mesh does; done hears what became of it.
+// take receives a message as PeerTransport does and passes the outcome to done.
 func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done func(taken bool)) {
 	if done == nil {
 		done = func(bool) {}
@@ -630,7 +630,7 @@ func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Me
 			return
 		}
 		if s.downloads[leader] != d {
-			done(false) // another message began it anew
+			done(false) // another message restarted the download
 			return
 		}
 		whole, err := d.Take(answer.(*kmsg.FetchSnapshotResponse))

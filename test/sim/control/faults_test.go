@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-const operator int32 = 300 // the node id of whoever changes the voters
+const operator int32 = 300 // node ID of the client that changes voters
 
-// repeat does something again and again until there is calm.
+// repeat calls do at random intervals until faults end.
 func (w *world) repeat(low, high time.Duration, do func()) {
 	var again func()
 	again = func() {
@@ -24,7 +24,7 @@ func (w *world) repeat(low, high time.Duration, do func()) {
 	w.after(w.between(low, high), again)
 }
 
-// trouble makes everything go wrong, until there is calm.
+// trouble schedules all kinds of faults.
 func (w *world) trouble() {
 	w.repeat(4*time.Second, 16*time.Second, w.troubleServer)
 	w.repeat(5*time.Second, 14*time.Second, w.partition)
@@ -36,7 +36,7 @@ func (w *world) trouble() {
 		}
 	})
 	w.repeat(20*time.Second, 60*time.Second, func() {
-		// A voter is held to be dead that is not.
+		// Falsely report a live voter as dead.
 		s, gone := w.server(), w.server()
 		s.post(func() error { return s.core.VoterGone(gone.voter()) })
 	})
@@ -44,7 +44,7 @@ func (w *world) trouble() {
 	w.repeat(15*time.Second, 45*time.Second, w.jumpClock)
 }
 
-// jumpClock sets the clock of a running controller forth, beyond every session, or back.
+// jumpClock moves a controller's clock backward, or forward past every session timeout.
 func (w *world) jumpClock() {
 	s, by := w.victim(), w.between(0, 30*time.Second)-8*time.Second
 	w.count("clock jumps")
@@ -55,7 +55,7 @@ func (w *world) jumpClock() {
 
 func (w *world) server() *server { return w.servers[pick(w.loop, w.serverIDs)] }
 
-// active is the controller that answers, of the newest epoch; nil if there is none.
+// active returns the active controller with the highest epoch, or nil.
 func (w *world) active() *server {
 	var found *server
 	for _, id := range w.serverIDs {
@@ -162,8 +162,7 @@ func (w *world) wiped(v quorum.Voter) bool {
 	return s.dir != v.VoterDirectoryID || s.emptied
 }
 
-// changeVoters does the next thing that an operator would: replaces a voter whose disk is gone, adds one, removes one; or
-// empties a disk, so that there is something to do.
+// changeVoters replaces a wiped voter, adds or removes a voter, or wipes a disk.
 func (w *world) changeVoters() {
 	active, voters := w.active(), w.check.voters
 	if active == nil || w.changing {
@@ -233,9 +232,8 @@ func (w *world) change(s *server, do func(c *quorum.Core, done func(error))) {
 	})
 }
 
-// lastOfTheListed says whether all others in controller.quorum.voters have empty disks. If this one had too they could not
-// tell that from their first start, wherever the quorum has moved: the setting has to follow it (docs/operating.md), and
-// this operator never changes it.
+// lastOfTheListed reports whether all other nodes in controller.quorum.voters have empty disks. Wiping this one too
+// would look like a first start. A real operator updates the setting when the quorum moves; the simulated one does not.
 func (s *server) lastOfTheListed() bool {
 	for _, id := range s.w.static {
 		other := s.w.servers[id]

@@ -26,7 +26,7 @@ const (
 	opGrow
 )
 
-// input is what was asked for. id is what a creation would call the topic; who asked need not have heard it.
+// input is a modeled request. id is the topic ID that a creation would assign, which the client may never learn.
 type input struct {
 	key    string
 	kind   opKind
@@ -35,13 +35,13 @@ type input struct {
 	id     kafka.UUID
 }
 
-// output is what was answered.
+// output is a modeled response.
 type output struct {
 	fault error
 	state register
 }
 
-// register is a topic, or a value by another name.
+// register is the modeled state of a topic or other named value.
 type register struct {
 	exists bool
 	id     kafka.UUID
@@ -49,7 +49,7 @@ type register struct {
 	value  string
 }
 
-// state is what an image says of a key.
+// state returns a key's value in an image.
 func state(img *metadata.Image, key string) register {
 	switch {
 	case key == "cluster":
@@ -71,8 +71,8 @@ func state(img *metadata.Image, key string) register {
 	return register{exists: true, id: topic.ID, number: int32(topic.NumPartitions()), value: value}
 }
 
-// step is the model: what an operation does to a register, and whether it may be answered so. Faults that name a state are
-// held against it; others, of which the cluster's brokers are the cause, change nothing.
+// step reports whether out is a legal result and returns the new state. Errors that imply a state are checked against
+// it; errors caused by broker availability change nothing.
 func step(before register, in *input, out output) (bool, register) {
 	after := before
 	switch in.kind {
@@ -107,7 +107,7 @@ func step(before register, in *input, out output) (bool, register) {
 	return true, before
 }
 
-// history is what administrators asked and heard, by key.
+// history holds admin requests and responses by key.
 type history struct {
 	w      *world
 	ops    map[string][]porcupine.Operation
@@ -129,15 +129,14 @@ func (h *history) add(a *admin, op *operation, r *request, called, returned time
 	h.ops[op.key] = append(h.ops[op.key], porcupine.Operation{ClientId: int(a.id), Input: op.in, Call: int64(called), Output: out, Return: int64(returned)})
 }
 
-// doubt is for an operation whose answer nobody has heard. If its records were committed it was carried out by the end; if
-// they were not, or there were none, it changed nothing.
+// doubt records an operation without a response. It took effect only if its records were committed.
 func (h *history) doubt(a *admin, op *operation, r *request, called time.Duration) {
 	if op.in != nil {
 		h.doubts = append(h.doubts, doubtful{a, op, r, called})
 	}
 }
 
-// linearizable says which key's history is none of a cluster that does one thing after another.
+// linearizable returns an error naming a key whose history is not linearizable.
 func (h *history) linearizable() error {
 	for _, d := range h.doubts {
 		if d.r.ran && len(d.r.records) > 0 && h.w.check.committedAs(d.r) {
@@ -163,8 +162,8 @@ func (h *history) linearizable() error {
 }
 
 func TestHistoryThatIsNotLinearizableIsFound(t *testing.T) {
-	// A read that begins after a creation was answered sees the topic; one that overlaps it may or may not; a change that
-	// nobody answered, and that was not committed, is never seen.
+	// A read after an acknowledged creation sees the topic, a concurrent read may see it, and an uncommitted change is
+	// never visible.
 	id := kafka.UUID{1: 1}
 	create := porcupine.Operation{Input: &input{kind: opCreate, number: 3, id: id}, Call: 0, Output: output{}, Return: 10}
 	read := func(call, end int64, seen register) porcupine.Operation {

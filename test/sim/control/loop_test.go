@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// A loop is virtual time: events in the order of their instants, and of their making within one instant.
+// A loop runs events in virtual time, ordered by time and then by creation.
 type loop struct {
 	rng   *rand.Rand
 	now   time.Duration // since the beginning
 	queue []event       // a heap
 	seq   uint64
-	hash  uint64 // over all that was marked
+	hash  uint64 // hash of the trace
 	steps []string
 	err   error // why the run is over
 }
@@ -83,7 +83,7 @@ func (l *loop) between(low, high time.Duration) time.Duration {
 
 func pick[T any](l *loop, from []T) T { return from[l.rng.IntN(len(from))] }
 
-// mark makes something part of the trace.
+// mark adds an event to the trace hash.
 func (l *loop) mark(kind string, values ...int64) {
 	for i := range len(kind) {
 		l.hash = (l.hash ^ uint64(kind[i])) * 1099511628211
@@ -94,7 +94,7 @@ func (l *loop) mark(kind string, values ...int64) {
 	}
 }
 
-// note marks something that a report shows.
+// note adds a line to the trace and the failure report.
 func (l *loop) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	l.mark(text)

@@ -2,7 +2,7 @@ package control
 
 import "time"
 
-// network carries what nodes say to each other, by node id: late, twice, in another order, or not at all.
+// network delivers messages by node ID, and may delay, duplicate, reorder or drop them.
 type network struct {
 	w   *world
 	cut map[[2]int32]bool // ordered pairs that cannot talk
@@ -20,7 +20,7 @@ func (n *network) delay() time.Duration {
 	return n.w.between(100*time.Microsecond, 2*time.Millisecond)
 }
 
-// send carries one thing one way, extra after now. It says whether it is on its way; it may be lost later all the same.
+// send transmits a message with an extra delay and reports whether it was sent. It may still be lost.
 func (n *network) send(from, to int32, extra time.Duration, deliver func()) bool {
 	if n.cut[[2]int32{from, to}] || n.w.chance(n.loss) {
 		n.w.counts["messages lost"]++
@@ -44,7 +44,7 @@ func (n *network) send(from, to int32, extra time.Duration, deliver func()) bool
 	return true
 }
 
-// once is send that repeats nothing, as a connection does not.
+// once is send without duplication, as on a TCP connection.
 func (n *network) once(from, to int32, deliver func()) {
 	twice := n.twice
 	n.twice = 0
@@ -52,7 +52,7 @@ func (n *network) once(from, to int32, deliver func()) {
 	n.twice = twice
 }
 
-// call asks and hears the answer, or, after timeout, that there is none.
+// call sends a request and passes the response to done, with ok false on timeout.
 func (n *network) call(from, to int32, timeout time.Duration, serve func(answer func(any)), done func(answer any, ok bool)) {
 	over := false
 	finish := func(answer any, ok bool) {

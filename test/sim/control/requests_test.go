@@ -10,17 +10,16 @@ import (
 	"github.com/stelelog/stele/internal/quorum"
 )
 
-// A request is one that a broker or an administrator makes of the active controller, and what is known of it besides what
-// whoever made it hears.
+// A request is a broker or admin request to the active controller, with the checker's record of its execution.
 type request struct {
 	w *world
-	// run is what the controller does.
+	// run executes the request on the controller.
 	run func(c *controller.Controller, at controller.At) controller.Result
-	// holds, when set, says what is wrong with carrying this out in a cluster like that.
+	// holds, if set, returns an error if the request must not execute on this image.
 	holds func(before *metadata.Image) error
 	what  string
 
-	// Where it was computed, if it was.
+	// Set when the request executes.
 	ran     bool
 	server  int32
 	epoch   int32
@@ -29,13 +28,13 @@ type request struct {
 	records []metadata.Record
 }
 
-// answer is what whoever asked hears.
+// response is the result seen by the client.
 type answer struct {
 	reply any
 	err   error
 }
 
-// send brings a request to a controller; done hears the answer, or that there was none in time.
+// send delivers the request and passes the response to done, with ok false on timeout.
 func (r *request) send(from, to int32, within time.Duration, done func(a answer, ok bool)) {
 	s := r.w.servers[to]
 	r.w.net.call(from, to, within, func(reply func(any)) {
@@ -75,7 +74,7 @@ func (r *request) give(s *server, reply func(any)) {
 	})
 }
 
-// computed holds a controller to it that it computes on what its log comes to, and not before it is known what that is.
+// computed checks that a controller executed the request on the state of its fully replayed log.
 func (k *checker) computed(r *request) {
 	if r.image.Offset() != r.next-1 {
 		k.w.fail("controller %d computes on an image that ends at %d what is to be at %d", r.server, r.image.Offset(), r.next)
@@ -87,7 +86,7 @@ func (k *checker) computed(r *request) {
 	}})
 }
 
-// committedAs says whether the records of a request are in the truth where they were made for.
+// committedAs reports whether the request's records were committed at their intended offsets.
 func (k *checker) committedAs(r *request) bool {
 	i, ok := k.find(r.next)
 	if !ok || k.truth[i].raw.PartitionLeaderEpoch() != r.epoch || k.truth[i].raw.IsControl() {
@@ -101,7 +100,7 @@ func (k *checker) committedAs(r *request) bool {
 	return false
 }
 
-// answered holds a controller to what it has answered.
+// checkResponse checks a response against the reference log.
 func (k *checker) answered(r *request) {
 	k.claims = append(k.claims, claim{r.next + int64(len(r.records)), func() {
 		before := k.imageAt(r.next)
@@ -120,7 +119,7 @@ func (k *checker) answered(r *request) {
 	}})
 }
 
-// notExecuted says whether an answer means that nothing was done, and nothing will be.
+// notExecuted reports whether err guarantees that the request never takes effect.
 func notExecuted(r *request, err error) bool {
 	return !r.ran && (errors.Is(err, quorum.ErrNotController) || errors.Is(err, quorum.ErrBrokerNotAvailable))
 }

@@ -17,16 +17,16 @@ import (
 	"time"
 )
 
-// Network is what connects hosts. Bytes are never lost in a connection; connections break, stall, or cannot be made.
+// Network connects hosts. Connections can be refused, stalled or reset, but never drop bytes.
 type Network struct {
 	mu        sync.Mutex
 	rng       *rand.Rand
-	changed   chan struct{} // closed, and made anew, when a listener or a way may have come back
+	changed   chan struct{} // closed and replaced when connectivity may be restored
 	listeners map[string]*listener
 	conns     map[*conn]struct{}
-	blocked   map[[2]int]int // how many faults block the way from one host to another
+	blocked   map[[2]int]int // number of faults blocking each directed link
 	slow      map[int]time.Duration
-	dark      map[int]bool // the machine is off: nobody refuses a connection
+	dark      map[int]bool // powered off: dials time out
 	port      int
 }
 
@@ -37,11 +37,11 @@ func New(seed uint64) *Network {
 	}
 }
 
-// Host is one process's place in the network; cut off, it says and hears nothing more.
+// Host is one process's attachment to the network.
 type Host struct {
 	n    *Network
 	host int
-	dead bool // n.mu
+	dead bool // guarded by n.mu
 }
 
 func (n *Network) Attach(host int) *Host { return &Host{n: n, host: host} }
@@ -54,7 +54,7 @@ func (n *Network) tellLocked() {
 	}
 }
 
-// Block stops what goes from one host to another until the returned function is called.
+// Block stalls traffic from one host to another until heal is called.
 func (n *Network) Block(from, to int) (heal func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -69,7 +69,7 @@ func (n *Network) Block(from, to int) (heal func()) {
 	}
 }
 
-// Delay makes everything that host says or hears late.
+// Delay adds latency to all traffic from and to host.
 func (n *Network) Delay(host int, by time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -89,8 +89,7 @@ func (n *Network) Reset(a, b int) (count int) {
 	return count
 }
 
-// Disconnect ends a process's part in the network. off: its machine goes with it, and the other ends of its connections
-// notice nothing before it is back.
+// Disconnect detaches a process. If off is set, the machine loses power too, and peers notice nothing until PowerOn.
 func (a *Host) Disconnect(off bool) {
 	n := a.n
 	n.mu.Lock()
@@ -117,7 +116,7 @@ func (a *Host) Disconnect(off bool) {
 	}
 }
 
-// PowerOn brings a machine back: what others still say to its old processes is refused.
+// PowerOn restores a machine and resets the connections to its old processes.
 func (n *Network) PowerOn(host int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -149,7 +148,7 @@ func hostOf(addr string) (int, error) {
 
 var errUnplugged = errors.New("the process is dead")
 
-// dialPatience is how long a connection is tried that nobody answers.
+// dialTimeout bounds a dial to an unreachable host.
 const dialPatience = 60 * time.Second
 
 func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
@@ -288,18 +287,18 @@ type conn struct {
 	host int
 	name string
 	peer *conn
-	wake chan struct{} // of its reader
+	wake chan struct{} // wakes the reader
 
 	// n.mu guards these.
-	in       []segment // what the peer has said and nobody has read
-	eof      bool      // the peer says nothing more
+	in       []segment // unread data
+	eof      bool      // the peer has closed
 	broken   bool      // reset
 	closed   bool
 	silent   bool // the machine is off
 	deadline time.Time
 }
 
-// segment are bytes on their way.
+// segment is data in flight.
 type segment struct {
 	bytes []byte
 	at    time.Time
@@ -345,7 +344,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	}
 }
 
-// tryRead reads what is there; else it says how long to wait at most, negative for ever.
+// tryRead reads available data, or returns the maximum time to wait (negative for no limit).
 func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
@@ -384,7 +383,7 @@ func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 	return n, 0, nil
 }
 
-// Write never waits: the bytes are on their way.
+// Write never blocks.
 func (c *conn) Write(p []byte) (int, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
