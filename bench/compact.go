@@ -30,9 +30,8 @@ const (
 	cleanerWakeup = "50"
 )
 
-// compactRow fills a topic with keys that come again and again, has its files written to disk, turns compaction on, and measures
-// from there until the cleaner has noted that it is through: bytes of segments read in a second, and the broker's processor time
-// for each GB of them.
+// compactRow fills a topic with repeated keys, syncs it and enables compaction. It measures segment bytes per second
+// and broker CPU per GB until the cleaner checkpoints.
 func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
 		if err := b.alterConfig(s, kmsg.ConfigResourceTypeBroker, "", "log.cleaner.backoff.ms", cleanerWakeup); err != nil {
@@ -86,13 +85,13 @@ func (b *bench) compactRow(servers []server, r *row) ([]figure, error) {
 	})
 	return []figure{
 		makeFigure("compacted", "MB/s", samples).atLeast(1.5),
-		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.reach.cpuAtMost),
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost),
 		makeFigure("left", "% of the bytes left", samples).plain(),
-		makeFigure("memory", "peak RSS, MB", samples).atMost(r.reach.memoryAtMost),
+		makeFigure("memory", "peak RSS, MB", samples).atMost(r.targets.memoryAtMost),
 	}, err
 }
 
-// fillKeyed writes the same records, in the same order, to whichever server it is.
+// fillKeyed writes a deterministic sequence of keyed records.
 func (b *bench) fillKeyed(s server, l load) error {
 	codec := map[record.Codec]kgo.CompressionCodec{record.None: kgo.NoCompression(), record.LZ4: kgo.Lz4Compression(), record.Zstd: kgo.ZstdCompression()}[l.codec]
 	c, err := kgo.NewClient(kgo.SeedBrokers(s.addr()), kgo.ProducerBatchCompression(codec), kgo.ProducerBatchMaxBytes(compactBatch), kgo.DefaultProduceTopic(compactTopic),
@@ -154,7 +153,7 @@ func (b *bench) alterConfig(s server, kind kmsg.ConfigResourceType, resource, na
 	return nil
 }
 
-// segmentsOf is how many bytes of segments a topic's only partition has, and where the one that is written begins.
+// segmentsOf returns the size of a single-partition topic and the base offset of its active segment.
 func segmentsOf(s server, topic string) (bytes, active int64, err error) {
 	names, err := filepath.Glob(filepath.Join(s.data(), topic+"-0", "*.log"))
 	if err != nil {
@@ -174,7 +173,7 @@ func segmentsOf(s server, topic string) (bytes, active int64, err error) {
 	return bytes, active, nil
 }
 
-// cleanedTo is up to where the cleaner has noted that a topic's only partition is clean, 0 before it has.
+// cleanedTo returns the cleaner checkpoint of a single-partition topic, or 0.
 func cleanedTo(s server, topic string) (int64, error) {
 	f, err := os.Open(filepath.Join(s.data(), "cleaner-offset-checkpoint"))
 	if errors.Is(err, os.ErrNotExist) {
@@ -192,7 +191,7 @@ func cleanedTo(s server, topic string) (int64, error) {
 	return 0, nil
 }
 
-// syncFiles writes a topic's files to disk, as a broker does behind each roll; they stay in the page cache.
+// syncFiles syncs a topic's files, as a broker does after a roll. They stay in the page cache.
 func syncFiles(s server, topic string) error {
 	names, err := filepath.Glob(filepath.Join(s.data(), topic+"-0", "*"))
 	if err != nil {

@@ -17,21 +17,21 @@ import (
 	"github.com/stelelog/stele/bench/probe"
 )
 
-// crowdTopics are two, since one request cannot make 10,000 partitions.
+// crowdTopics has two entries because one request cannot create 10,000 partitions.
 var crowdTopics = []string{"crowded-a", "crowded-b"}
 
-// A crowd is very many members of the consumer protocol, spoken for by hand over a few connections.
+// A crowd simulates many KIP-848 members with raw requests over a few connections.
 type crowd struct {
-	conns     chan *probe.Conn // those that are free
-	share     int              // partitions that each member is to have
-	satisfied atomic.Int64     // members that have it, and have said so
+	conns     chan *probe.Conn // idle connections
+	share     int              // expected partitions per member
+	satisfied atomic.Int64     // members that have acknowledged their share
 
 	mu        sync.Mutex
 	latencies []time.Duration
 }
 
-// crowdRow: so many groups of so many members join within one heartbeat interval, on so many partitions. Once each
-// has its share they stay for longer than a session. Any error in an answer, such as that a member was removed, fails the row.
+// crowdRow returns a benchmark in which all members join within one heartbeat interval and, once assigned, stay for
+// longer than a session. Any response error fails it.
 func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]figure, error) {
 	return func(b *bench, _ []server, _ *row) ([]figure, error) {
 		servers, stop, err := b.start(-1)
@@ -41,13 +41,13 @@ func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]f
 		defer stop()
 		all := sample{}
 		for _, s := range servers {
-			if err = errors.Join(b.createTopic(s, crowdTopics[0], partitions/2), b.createTopic(s, crowdTopics[1], partitions/2), b.coordinates(s)); err == nil {
+			if err = errors.Join(b.createTopic(s, crowdTopics[0], partitions/2), b.createTopic(s, crowdTopics[1], partitions/2), b.awaitCoordinator(s)); err == nil {
 				all[s.name()], err = b.crowd(s, groups, members, partitions/members)
 			}
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", s.name(), err)
 			}
-			s.kill() // or it would remove all those members while the other is measured
+			s.kill() // member expiry would disturb the other server's run
 		}
 		samples := []sample{all}
 		return []figure{
@@ -137,7 +137,7 @@ func (c *crowd) member(ctx context.Context, group, id string, wait time.Duration
 	}
 }
 
-// heartbeat notes how long the answer takes, with the wait for a free connection.
+// heartbeat sends req and records its latency, including the wait for a connection.
 func (c *crowd) heartbeat(ctx context.Context, req *kmsg.ConsumerGroupHeartbeatRequest) (*kmsg.ConsumerGroupHeartbeatResponse, error) {
 	began := time.Now()
 	var conn *probe.Conn

@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// member is one node of three, broker and controller.
+// member is a combined broker and controller in a trio.
 type member interface {
 	Addr() string
 	Start(ctx context.Context) error
@@ -32,19 +32,19 @@ type member interface {
 	Data() string
 }
 
-// trioSettings are all that differs from the defaults.
+// trioSettings are the only non-default settings.
 var trioSettings = []string{deleteSoon, "transaction.state.log.replication.factor=3", "transaction.state.log.min.isr=2"}
 
-// trio is three nodes of either kind.
+// trio is a three-node Stele or Kafka cluster.
 type trio struct {
 	kind    string
 	members [3]member
 	dir     string
 	client  *kgo.Client
-	topics  int // how many withTopics has made
+	topics  int // topics created by withTopics
 }
 
-// steleMember is one of three nodes of Stele.
+// steleMember implements member for Stele.
 type steleMember struct {
 	stele
 	settings []string
@@ -74,7 +74,7 @@ func (m *steleMember) Start(context.Context) error {
 	return m.start(exec.Command(m.b.stele, args...))
 }
 
-// newTrio starts three nodes and waits until each has all three for brokers.
+// newTrio starts three nodes and waits until each sees three brokers.
 func (b *bench) newTrio(kind string) (*trio, error) {
 	dir, err := os.MkdirTemp(b.scratch, "trio-")
 	if err != nil {
@@ -120,11 +120,11 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 		c.stop()
 		return nil, err
 	}
-	// A client asks again at once, so that what is measured is the cluster's.
+	// Retry quickly so that client backoff does not distort the measurement.
 	c.client, err = kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }), kgo.DialTimeout(time.Second), kgo.ProducerLinger(0), kgo.DisableIdempotentWrite(), kgo.UnknownTopicRetries(-1))
 	if err == nil {
-		err = c.whole(b.ctx)
+		err = c.awaitHealthy(b.ctx)
 	}
 	if err != nil {
 		c.stop()
@@ -151,13 +151,13 @@ func (c *trio) stop() {
 	os.RemoveAll(c.dir)
 }
 
-// whole waits until all three are brokers, all vote with their logs at the leader's end, and no replica is out of sync.
-func (c *trio) whole(ctx context.Context) error {
+// awaitHealthy waits until all brokers are live, all voters have caught up and all replicas are in sync.
+func (c *trio) awaitHealthy(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	last := errors.New("not asked yet")
+	last := errors.New("not checked yet")
 	for limited.Err() == nil {
-		if last = c.isWhole(limited); last == nil {
+		if last = c.checkHealthy(limited); last == nil {
 			return nil
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -165,7 +165,7 @@ func (c *trio) whole(ctx context.Context) error {
 	return fmt.Errorf("three nodes of %s: %w", c.kind, last)
 }
 
-func (c *trio) isWhole(ctx context.Context) error {
+func (c *trio) checkHealthy(ctx context.Context) error {
 	once, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	md, err := kadm.NewClient(c.client).Metadata(once)
@@ -179,7 +179,7 @@ func (c *trio) isWhole(ctx context.Context) error {
 		}
 	})
 	if behind > 0 {
-		return fmt.Errorf("%d brokers or partitions are not there yet", behind)
+		return fmt.Errorf("%d brokers or partitions are not ready", behind)
 	}
 	quorum, err := c.quorum(once)
 	if err != nil {
@@ -209,8 +209,8 @@ func (c *trio) quorum(ctx context.Context) (*kmsg.DescribeQuorumResponseTopicPar
 	return &resp.Topics[0].Partitions[0], nil
 }
 
-// creates asks for a topic until it is there, and says how long after since that was.
-func (c *trio) creates(ctx context.Context, topic string, since time.Time) (time.Duration, error) {
+// timeToCreate retries creating a topic and returns the time from since until it succeeds.
+func (c *trio) timeToCreate(ctx context.Context, topic string, since time.Time) (time.Duration, error) {
 	admin := kadm.NewClient(c.client)
 	for {
 		once, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -220,13 +220,13 @@ func (c *trio) creates(ctx context.Context, topic string, since time.Time) (time
 			return time.Since(since), nil
 		}
 		if time.Since(since) > 90*time.Second || ctx.Err() != nil {
-			return 0, fmt.Errorf("%s created nothing: %w", c.kind, err)
+			return 0, fmt.Errorf("%s: topic creation failed: %w", c.kind, err)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// controllerFailover: kill -9 of the active controller to the next topic that is created, with default settings.
+// controllerFailover measures the time from kill -9 of the active controller to the next topic creation.
 func (b *bench) controllerFailover(_ []server, _ *row) ([]figure, error) {
 	samples, err := b.trios(func(c *trio, round int) (map[string]float64, error) {
 		quorum, err := c.quorum(b.ctx)
@@ -236,11 +236,11 @@ func (b *bench) controllerFailover(_ []server, _ *row) ([]figure, error) {
 		victim := c.members[quorum.LeaderID-1]
 		since := time.Now()
 		victim.Kill()
-		took, err := c.creates(b.ctx, fmt.Sprintf("after-%d", round), since)
+		took, err := c.timeToCreate(b.ctx, fmt.Sprintf("after-%d", round), since)
 		if err != nil {
 			return nil, err
 		}
-		return map[string]float64{"failover": ms(took)}, errors.Join(victim.Start(b.ctx), c.whole(b.ctx))
+		return map[string]float64{"failover": ms(took)}, errors.Join(victim.Start(b.ctx), c.awaitHealthy(b.ctx))
 	})
 	if err != nil {
 		return nil, err
@@ -248,11 +248,11 @@ func (b *bench) controllerFailover(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("failover", "ms", samples).atMost(1.0 / 3)}, nil
 }
 
-// failoverPartitions is how many partitions three brokers share in the row about the death of one.
+// failoverPartitions is the partition count in brokerDeath.
 const failoverPartitions = 900
 
-// brokerDeath: kill -9 of a broker that is not the active controller, until every partition that it led has acknowledged
-// a record of one client.
+// brokerDeath measures the time from kill -9 of a broker, not the active controller, until every partition it led has
+// acknowledged a write.
 func (b *bench) brokerDeath(_ []server, _ *row) ([]figure, error) {
 	samples, err := b.trios(func(c *trio, round int) (map[string]float64, error) {
 		admin := kadm.NewClient(c.client)
@@ -260,7 +260,7 @@ func (b *bench) brokerDeath(_ []server, _ *row) ([]figure, error) {
 		if _, err := admin.CreateTopic(b.ctx, failoverPartitions, 3, nil, topic); err != nil {
 			return nil, err
 		}
-		if err := c.whole(b.ctx); err != nil {
+		if err := c.awaitHealthy(b.ctx); err != nil {
 			return nil, err
 		}
 		quorum, err := c.quorum(b.ctx)
@@ -280,7 +280,7 @@ func (b *bench) brokerDeath(_ []server, _ *row) ([]figure, error) {
 			return nil, fmt.Errorf("%s: %w", c.kind, err)
 		}
 		took := time.Since(since)
-		if err := errors.Join(c.members[dead-1].Start(b.ctx), c.whole(b.ctx)); err != nil {
+		if err := errors.Join(c.members[dead-1].Start(b.ctx), c.awaitHealthy(b.ctx)); err != nil {
 			return nil, err
 		}
 		_, err = admin.DeleteTopic(b.ctx, topic)
@@ -292,8 +292,7 @@ func (b *bench) brokerDeath(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("served", "ms", samples).atMost(1)}, nil
 }
 
-// ledBy is a record for each partition of a topic of failoverPartitions that a broker leads. It waits until the topic is
-// known where it asks.
+// ledBy returns one record per partition that broker leads. It waits for the topic's metadata.
 func (c *trio) ledBy(ctx context.Context, topic string, broker int32) ([]*kgo.Record, error) {
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -320,7 +319,7 @@ func (c *trio) ledBy(ctx context.Context, topic string, broker int32) ([]*kgo.Re
 	return nil, fmt.Errorf("three nodes of %s: broker %d does not lead its share of %s", c.kind, broker, topic)
 }
 
-// startTrios starts three nodes of either kind unless they run: they live through all their rows.
+// startTrios starts the clusters unless they are running. All three-node rows share them.
 func (b *bench) startTrios() error {
 	if b.clusters != nil {
 		return nil

@@ -10,11 +10,11 @@ import (
 	"github.com/stelelog/stele/bench/replay"
 )
 
-// flushOne is the setting under which nothing is acknowledged before it is on disk.
+// flushOne makes the broker fsync before acknowledging.
 var flushOne = map[string]string{"flush.messages": "1"}
 
-// flushRow replays a producer's requests to a topic with flush.messages=1, and beside it measures a loop that writes the
-// same bytes to a file on the same disk and syncs it for each request.
+// flushRow measures produce with flush.messages=1 against a baseline loop that writes and fsyncs each request's bytes
+// on the same disk.
 func (b *bench) flushRow(servers []server, r *row) ([]figure, error) {
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
 		loop, err := b.syncLoop(r.load.record + 100)
@@ -35,12 +35,12 @@ func (b *bench) flushRow(servers []server, r *row) ([]figure, error) {
 	})
 	return []figure{
 		makeFigure("requests", "requests/s", samples).atLeast(3),
-		makeFigure("loop", "times a loop that syncs for each", samples).plain().steleAtLeast(10),
-		makeFigure("memory", "peak RSS, MB", samples).atMost(r.reach.memoryAtMost),
+		makeFigure("loop", "speedup over an fsync loop", samples).plain().steleAtLeast(10),
+		makeFigure("memory", "peak RSS, MB", samples).atMost(r.targets.memoryAtMost),
 	}, err
 }
 
-// syncLoop is how many times a second a write of that size and a sync go one after the other.
+// syncLoop returns the rate of sequential write and fsync pairs of the given size.
 func (b *bench) syncLoop(size int) (perSecond float64, err error) {
 	f, err := os.Create(filepath.Join(b.scratch, "loop"))
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 
 const sectionGroups = "Groups and their coordinator, default settings"
 
-// Defaults of both servers: of groups of the consumer protocol, and offsets.topic.num.partitions.
+// Defaults of both servers for KIP-848 groups and offsets.topic.num.partitions.
 const (
 	sessionTimeout    = 45 * time.Second
 	heartbeatInterval = 5 * time.Second
@@ -34,11 +34,11 @@ var groupRows = []row{
 	{name: "groups: one of 10,000 members and partitions", section: sectionGroups, measure: crowdRow(1, 10_000, 10_000)},
 }
 
-// A groupMember is a client of franz-go in a group of the consumer protocol.
+// A groupMember is a franz-go client in a KIP-848 group.
 type groupMember struct {
 	owned    atomic.Int32
 	lastBeat atomic.Pointer[time.Time]
-	dead     atomic.Bool // nothing of it reaches a broker any more
+	dead     atomic.Bool // blocks all its requests
 }
 
 // OnBrokerWrite is kgo's hook.
@@ -74,8 +74,8 @@ func (m *groupMember) join(addr, topic string) (*kgo.Client, error) {
 		}))
 }
 
-// memberDeath: one of 100 members with three partitions each falls silent. Counted from the end of its session until the
-// callbacks of the others have been given all partitions.
+// memberDeath silences one of 100 members with three partitions each, and measures from its session expiry until the
+// others own all partitions.
 func (b *bench) memberDeath(_ []server, _ *row) ([]figure, error) {
 	const size, each = 100, 3
 	whole := func(members []groupMember) error {
@@ -108,7 +108,7 @@ func (b *bench) memberDeath(_ []server, _ *row) ([]figure, error) {
 		}
 		victim := &members[0]
 		victim.dead.Store(true)
-		defer victim.dead.Store(false) // or its Close would wait long
+		defer victim.dead.Store(false) // otherwise Close blocks
 		err := whole(members[1:])
 		return map[string]float64{"whole": ms(time.Since(*victim.lastBeat.Load()) - sessionTimeout)}, err
 	})
@@ -118,18 +118,18 @@ func (b *bench) memberDeath(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("whole", "ms", samples).atMost(0.5)}, nil
 }
 
-// within looks every 10 ms whether something has happened, for a few sessions.
+// within polls happened every 10 ms, for up to a few session timeouts.
 func (b *bench) within(what string, happened func() bool) error {
 	for began := time.Now(); !happened(); time.Sleep(10 * time.Millisecond) {
 		if b.ctx.Err() != nil || time.Since(began) > 4*sessionTimeout {
-			return errors.Join(b.ctx.Err(), fmt.Errorf("waited in vain: %s", what))
+			return errors.Join(b.ctx.Err(), fmt.Errorf("timed out waiting for: %s", what))
 		}
 	}
 	return nil
 }
 
-// offsetsLoad: 10,000 groups of one shard commit 100 offsets each. Counted from the start of the process after kill -9, so
-// recovery of the logs is part of it.
+// offsetsLoad measures loading a shard of 10,000 groups with 100 offsets each. Timing starts at exec after kill -9, so
+// it includes log recovery.
 func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 	const groups, partitions = 10_000, 100
 	servers, stop, err := b.start(-1)
@@ -144,7 +144,7 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 		}
 	}
 	for _, s := range servers {
-		if err := errors.Join(b.createTopic(s, "read", partitions), b.coordinates(s), commitAll(s, names, "read", partitions)); err != nil {
+		if err := errors.Join(b.createTopic(s, "read", partitions), b.awaitCoordinator(s), commitAll(s, names, "read", partitions)); err != nil {
 			return nil, err
 		}
 	}
@@ -152,7 +152,7 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 		s.kill()
 		began := time.Now()
 		err := errors.Join(s.exec(), b.within("the last offset fetched", func() bool {
-			resp, ok := askOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: names[groups-1]}).(*kmsg.OffsetFetchResponse)
+			resp, ok := requestOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: names[groups-1]}).(*kmsg.OffsetFetchResponse)
 			return ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == partitions
 		}))
 		took := time.Since(began)
@@ -165,8 +165,8 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("whole", "ms", samples).steleAtMost(3000), makeFigure("cpu", "CPU, ms", samples)}, nil
 }
 
-// askOnce is a server's answer on a new connection, nil if there is none.
-func askOnce(s server, req kmsg.Request) kmsg.Response {
+// requestOnce sends req on a new connection and returns the response, or nil on failure.
+func requestOnce(s server, req kmsg.Request) kmsg.Response {
 	conn, err := probe.Dial(s.addr(), adminTimeout)
 	if err != nil {
 		return nil
@@ -178,15 +178,15 @@ func askOnce(s server, req kmsg.Request) kmsg.Response {
 	return nil
 }
 
-// coordinates has __consumer_offsets made, and waits until its shards are loaded.
-func (b *bench) coordinates(s server) error {
+// awaitCoordinator triggers the creation of __consumer_offsets and waits until its shards are loaded.
+func (b *bench) awaitCoordinator(s server) error {
 	loaded := map[int32]bool{}
 	n := 0
 	return b.within("the group coordinator", func() bool {
 		n++
 		name := fmt.Sprint("any-", n)
-		askOnce(s, &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: name})
-		if resp, ok := askOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: name}).(*kmsg.OffsetFetchResponse); ok && resp.ErrorCode == 0 {
+		requestOnce(s, &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: name})
+		if resp, ok := requestOnce(s, &kmsg.OffsetFetchRequest{Version: 7, Group: name}).(*kmsg.OffsetFetchResponse); ok && resp.ErrorCode == 0 {
 			loaded[coordinator.PartitionOf(name, groupShards)] = true
 		}
 		return len(loaded) == groupShards

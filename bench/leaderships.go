@@ -13,8 +13,8 @@ import (
 
 const manyLeaderships = 9000
 
-// leaderships, of Stele alone: one request creates 9,000 partitions of two replicas that one broker leads, until each has
-// acknowledged a record; then kill -9 of that broker, until each has acknowledged another.
+// leaderships creates 9,000 two-replica partitions led by one Stele broker. It measures the time until each
+// acknowledges a write, after creation and after kill -9 of that broker.
 func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 	c, err := b.newTrio("stele")
 	if err != nil {
@@ -32,7 +32,7 @@ func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 	for p := range int32(manyLeaderships) {
 		topic.ReplicaAssignment = append(topic.ReplicaAssignment, kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: p, Replicas: []int32{leader, (leader+p%2)%3 + 1}})
 	}
-	// The trio's own client asks for metadata fifty times a second, which at this size is a load of its own.
+	// The trio's client refreshes metadata 50 times a second, which is significant load at this size.
 	client, err := kgo.NewClient(append(c.client.Opts(), kgo.MetadataMinAge(250*time.Millisecond))...)
 	if err != nil {
 		return nil, err
@@ -58,7 +58,7 @@ func (b *bench) leaderships(_ []server, _ *row) ([]figure, error) {
 		return nil, err
 	}
 	created := time.Since(since)
-	if err := c.whole(ctx); err != nil {
+	if err := c.awaitHealthy(ctx); err != nil {
 		return nil, err
 	}
 

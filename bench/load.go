@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// replayed runs a job of the replaying generator, on the first processor.
+// replayed runs a replay job on CPU 0.
 func (b *bench) replayed(job replay.Job) (*replay.Result, error) { return replayOn(job, 0) }
 
 // replayOn runs a job on one processor, or on any for -1.
@@ -99,7 +99,7 @@ func (b *bench) inTurn(servers []server, r *row, measure func(s server, round in
 
 const mega, giga = 1e6, 1e9
 
-// throughput is what a result says, in the units of the table.
+// throughput converts a result to the report's units.
 func throughput(r *replay.Result) map[string]float64 {
 	return map[string]float64{
 		"rate": float64(r.Bytes) / mega / r.Seconds, "cpu": r.BrokerCPU / (float64(r.Bytes) / giga), "generator": 100 * r.OwnCPU / r.Seconds,
@@ -108,17 +108,17 @@ func throughput(r *replay.Result) map[string]float64 {
 
 func (r *row) throughputFigures(samples []sample) []figure {
 	return []figure{
-		makeFigure("rate", "MB/s", samples).atLeast(r.reach.rateAtLeast),
-		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.reach.cpuAtMost),
-		makeFigure("memory", "peak RSS, MB", samples).atMost(r.reach.memoryAtMost),
+		makeFigure("rate", "MB/s", samples).atLeast(r.targets.rateAtLeast),
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost),
+		makeFigure("memory", "peak RSS, MB", samples).atMost(r.targets.memoryAtMost),
 	}
 }
 
-// manyPartitions is from when on a row keeps its topic: to create and delete so many is work that goes on for a while
-// after the answer, and would be measured with the next round.
+// manyPartitions is the partition count from which a row reuses its topic. Background work from creating and deleting
+// so many would affect the next round.
 const manyPartitions = 100
 
-// produceRow replays a producer's requests, to a new topic each time if that costs little.
+// produceRow replays Produce requests, to a new topic in each round unless it has many partitions.
 func (b *bench) produceRow(servers []server, r *row) ([]figure, error) {
 	keep := r.load.partitions >= manyPartitions
 	samples, err := b.inTurn(servers, r, func(s server, round int) (map[string]float64, error) {
@@ -151,7 +151,7 @@ func (b *bench) produceRow(servers []server, r *row) ([]figure, error) {
 	return append(r.throughputFigures(samples), makeFigure("generator", "generator, % of its core", samples).plain()), nil
 }
 
-// fill writes what the rows of consume read.
+// fill writes the data for the consume rows.
 func (b *bench) fill(s server, topic string, l load) error {
 	if err := b.createTopic(s, topic, l.partitions); err != nil {
 		return err
@@ -163,7 +163,7 @@ func (b *bench) fill(s server, topic string, l load) error {
 	return err
 }
 
-// hotRow reads what is in the page cache, over and over, and beside it measures what bare sendfile moves.
+// hotRow measures fetches from the page cache against a plain sendfile baseline.
 func (b *bench) hotRow(servers []server, r *row) ([]figure, error) {
 	for _, s := range servers {
 		if err := b.fill(s, "hot", r.load); err != nil {
@@ -200,12 +200,12 @@ func (b *bench) hotRow(servers []server, r *row) ([]figure, error) {
 	}
 	figures := r.throughputFigures(samples)
 	if bare > 0 {
-		figures = append(figures, makeFigure("bare", "part of bare sendfile's rate", samples).steleAtLeast(0.6))
+		figures = append(figures, makeFigure("bare", "fraction of plain sendfile rate", samples).steleAtLeast(0.6))
 	}
 	return append(figures, makeFigure("generator", "generator, % of its core", samples).plain()), nil
 }
 
-// coldRow reads from disk: each time the page cache is emptied of the topic's files before.
+// coldRow measures fetches from disk, evicting the topic from the page cache before each round.
 func (b *bench) coldRow(servers []server, r *row) ([]figure, error) {
 	for _, s := range servers {
 		if err := b.fill(s, "cold", r.load); err != nil {
@@ -213,7 +213,7 @@ func (b *bench) coldRow(servers []server, r *row) ([]figure, error) {
 		}
 	}
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
-		if err := chill(s, "cold"); err != nil {
+		if err := evict(s, "cold"); err != nil {
 			return nil, err
 		}
 		job := r.load.job(replay.Consume, s, "cold")
@@ -235,8 +235,7 @@ func (b *bench) coldRow(servers []server, r *row) ([]figure, error) {
 	return r.throughputFigures(samples), nil
 }
 
-// bareSendfile is the rate at which a process on the broker's processor, which does nothing else, sends the files of a
-// topic's first partition.
+// bareSendfile returns the rate at which plain sendfile on the broker's CPU sends a topic's first partition.
 func (b *bench) bareSendfile(s server, topic string) (rate float64, err error) {
 	dirs, err := partitionDirs(s, topic)
 	if err != nil || len(dirs) == 0 {
@@ -288,13 +287,13 @@ func (b *bench) latencyRow(servers []server, r *row) ([]figure, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.reach.p99AtMost), makeFigure("p99.9", "p99.9", samples),
-		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.reach.cpuAtMost)}, nil
+	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost), makeFigure("p99.9", "p99.9", samples),
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost)}, nil
 }
 
 var unsafeInName = regexp.MustCompile(`[^a-zA-Z0-9=.]+`)
 
-// profiled takes a CPU profile of Stele for about as long as a measurement is.
+// profiled takes a CPU profile of Stele for about one measurement.
 func (b *bench) profiled(s *stele, row string) (finish func()) {
 	done := make(chan error, 1)
 	path := filepath.Join(b.profile, unsafeInName.ReplaceAllString(row, "_")+".pprof")
@@ -307,7 +306,7 @@ func (b *bench) profiled(s *stele, row string) (finish func()) {
 }
 
 func (s *stele) takeProfile(path string, seconds int) error {
-	time.Sleep(200 * time.Millisecond) // the generator is on its way
+	time.Sleep(200 * time.Millisecond) // let the generator start
 	resp, err := http.Get("http://127.0.0.1:" + strconv.Itoa(s.http) + "/debug/pprof/profile?seconds=" + strconv.Itoa(seconds))
 	if err != nil {
 		return err

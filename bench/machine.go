@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// machine is where and with what a report was made.
+// machine describes the hardware and software versions of a report.
 type machine struct {
 	CPU    string `json:"cpu"`
 	Cores  int    `json:"cores"`

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command bench measures Stele and Apache Kafka side by side on this machine: the processor time and speed of writing
-// and reading, latency, memory and starts. Both get the same load from the same generators, in turn, in rounds that
-// alternate which comes first; what is judged is the ratio within a round. It prints markdown, and JSON with -json.
+// Command bench compares Stele with Apache Kafka on this machine: produce and fetch throughput and CPU cost, latency,
+// memory and startup time. Both get the same load, in alternating order, and results are ratios within a round. It
+// prints Markdown, and writes JSON with -json. Start reading at allRows.
 package main
 
 import (
@@ -27,13 +27,13 @@ type bench struct {
 	scratch string
 	kafka   bool
 	rounds  int
-	seconds float64 // of load in a measurement
-	bytes   int64   // at most, of a measurement
+	seconds float64 // duration of a measurement
+	bytes   int64   // byte limit of a measurement
 	profile string
 	json    string
 	rows    []row
 
-	clusters []*trio // while the rows of three nodes are measured
+	clusters []*trio // running during the three-node rows
 }
 
 func main() {
@@ -46,17 +46,17 @@ func main() {
 	}
 	var b bench
 	var only string
-	flag.StringVar(&b.stele, "stele", "", "the binary")
-	flag.StringVar(&only, "rows", "", "regular expression for the names of the rows to measure")
-	flag.StringVar(&b.json, "json", "", "file for the figures as JSON; rows that it has from earlier runs stay")
-	flag.IntVar(&b.rounds, "rounds", 0, "rounds of each row (default 3; 1 with -quick)")
+	flag.StringVar(&b.stele, "stele", "", "path to the stele binary")
+	flag.StringVar(&only, "rows", "", "run only rows whose names match this regular expression")
+	flag.StringVar(&b.json, "json", "", "write results to this JSON file, keeping rows from earlier runs")
+	flag.IntVar(&b.rounds, "rounds", 0, "rounds per row (default 3; 1 with -quick)")
 	flag.Float64Var(&b.seconds, "seconds", 0, "seconds of load in each measurement (default 2; 0.7 with -quick)")
-	flag.StringVar(&b.profile, "cpuprofile", "", "directory for CPU profiles of Stele, one a row")
+	flag.StringVar(&b.profile, "cpuprofile", "", "write one Stele CPU profile per row to this directory")
 	quick := flag.Bool("quick", false, "fewer rows, one round, short measurements")
-	all := flag.Bool("all", false, "every combination of the rows of produce")
-	list := flag.Bool("list", false, "list the rows and stop")
-	printOnly := flag.Bool("print", false, "print the rows of the file of -json and stop")
-	noKafka := flag.Bool("no-kafka", false, "measure Stele alone")
+	all := flag.Bool("all", false, "run every combination of produce parameters")
+	list := flag.Bool("list", false, "list the rows and exit")
+	printOnly := flag.Bool("print", false, "print the results in the -json file and exit")
+	noKafka := flag.Bool("no-kafka", false, "measure only Stele")
 	flag.Parse()
 	b.kafka = !*noKafka
 	b.bytes = 1 << 30
@@ -104,7 +104,7 @@ func fail(err error) {
 	os.Exit(1)
 }
 
-// run measures the rows, those that share servers together.
+// run measures the rows, grouped by fixture.
 func (b *bench) run(rep *report) (err error) {
 	if b.scratch, err = os.MkdirTemp("", "stele-bench-"); err != nil {
 		return err
@@ -112,7 +112,7 @@ func (b *bench) run(rep *report) (err error) {
 	defer os.RemoveAll(b.scratch)
 	for _, mode := range []struct {
 		fixture fixture
-		cpu     int // of the servers, -1 any
+		cpu     int // CPU to pin the servers to, or -1
 	}{{own, -1}, {bound, 1}, {free, -1}, {three, -1}} {
 		var rows []row
 		for _, r := range b.rows {
@@ -124,7 +124,7 @@ func (b *bench) run(rep *report) (err error) {
 			continue
 		}
 		if mode.fixture == bound && runtime.NumCPU() < 2 {
-			fmt.Fprintln(os.Stderr, "one processor: rows that give one to the broker and one to the generator are left out")
+			fmt.Fprintln(os.Stderr, "only one CPU: skipping rows that pin the broker and the generator to separate CPUs")
 			continue
 		}
 		if err := b.measure(rows, mode.fixture, mode.cpu, rep); err != nil {
@@ -155,7 +155,7 @@ func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 			return fmt.Errorf("%s: %w", r.name, err)
 		}
 		rep.add(r, figures)
-		if err := rep.save(b.json); err != nil { // row by row: an interrupted run leaves what it has
+		if err := rep.save(b.json); err != nil { // so that an interrupted run keeps its results
 			return err
 		}
 		fmt.Fprintf(os.Stderr, "%s: %s\n", r.name, time.Since(began).Round(100*time.Millisecond))
@@ -163,7 +163,7 @@ func (b *bench) measure(rows []row, f fixture, cpu int, rep *report) error {
 	return nil
 }
 
-// servers are the two to compare, or Stele alone; nothing is started yet.
+// servers returns the servers to measure, not yet started.
 func (b *bench) servers(cpu int) []server {
 	s := []server{&stele{process: process{cpu: cpu}, b: b}}
 	if b.kafka {
@@ -172,8 +172,7 @@ func (b *bench) servers(cpu int) []server {
 	return s
 }
 
-// start runs the servers beside each other. One of them idles while the other is measured, which for neither costs
-// more than a hundredth of a core.
+// start starts all servers. One idles, using under 1% of a core, while the other is measured.
 func (b *bench) start(cpu int) (servers []server, stop func(), err error) {
 	servers = b.servers(cpu)
 	stop = func() {

@@ -12,7 +12,8 @@ import (
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// startup: exec on an empty directory, with format and automatic creation of the topic, to the first acknowledged write.
+// startup measures from exec on an empty directory to the first acknowledged write, including formatting and topic
+// auto-creation.
 func (b *bench) startup(_ []server, _ *row) ([]figure, error) {
 	servers := b.servers(-1)
 	samples, err := b.fresh(servers, func(s server, _ int) (map[string]float64, error) {
@@ -30,7 +31,7 @@ func (b *bench) startup(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("start", "ms", samples).atMost(1.0 / 20)}, err
 }
 
-// fresh measures servers that start anew, round by round.
+// fresh measures newly started servers in each round.
 func (b *bench) fresh(servers []server, measure func(s server, round int) (map[string]float64, error)) ([]sample, error) {
 	var samples []sample
 	for round := range b.rounds {
@@ -48,7 +49,7 @@ func (b *bench) fresh(servers []server, measure func(s server, round int) (map[s
 	return samples, nil
 }
 
-// restart: kill -9 of a node that has some data, to the first acknowledged write after an immediate restart.
+// restart measures from kill -9 of a node with data to the first acknowledged write after its restart.
 func (b *bench) restart(_ []server, _ *row) ([]figure, error) {
 	servers, stop, err := b.start(-1)
 	if err != nil {
@@ -82,7 +83,7 @@ const (
 	memoryPartitions = 2000
 )
 
-// memory: resident ten seconds after the first write; then with idle connections; then with more partitions.
+// memory measures RSS ten seconds after the first write, then with idle connections, then with more partitions.
 func (b *bench) memory(_ []server, _ *row) ([]figure, error) {
 	servers, stop, err := b.start(-1)
 	if err != nil {

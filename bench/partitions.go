@@ -15,21 +15,21 @@ import (
 const (
 	restartPartitions = 8000
 	mostPartitions    = 20000
-	// perTopic is how many of them a topic has: one request creates no more than 10,000.
+	// perTopic is the partition count per topic. One request creates at most 10,000.
 	perTopic = 4000
-	// settleTime is how long a node is left alone before its memory is looked at.
+	// settleTime is the idle time before memory is measured.
 	settleTime = 45 * time.Second
 	quitTime   = 3 * time.Minute
 )
 
-// manyRow: a clean restart with 8,000 partitions, from exec to the first acknowledged write to one of them, and what each
-// takes of memory once the node has settled.
+// manyRow measures a clean restart with 8,000 partitions: time to the first acknowledged write, and idle memory per
+// partition.
 func (b *bench) manyRow(_ []server, _ *row) ([]figure, error) {
 	samples, err := b.cleanRestarts(b.servers(-1), restartPartitions)
 	return []figure{makeFigure("start", "ms", samples).atMost(1.0 / 5), makeFigure("partition", "KB per idle partition", samples).atMost(1.0 / 4)}, err
 }
 
-// mostRow is that with 20,000 partitions, on Stele alone.
+// mostRow is manyRow with 20,000 partitions, for Stele only.
 func (b *bench) mostRow(_ []server, _ *row) ([]figure, error) {
 	samples, err := b.cleanRestarts(b.servers(-1)[:1], mostPartitions)
 	return []figure{makeFigure("start", "ms", samples), makeFigure("partition", "KB per idle partition", samples),

@@ -16,9 +16,9 @@ import (
 // pausePartitions is how many partitions of one leader the producer writes to in turn.
 const pausePartitions = 6
 
-// waits sends a record of 1 KiB every millisecond, whatever becomes of those before, while something happens, and says how
-// long they waited for their acknowledgement. A record that fails is an error.
-func (b *bench) waits(c *trio, topic string, meanwhile func() error) (map[string]float64, error) {
+// ackLatencies sends a 1 KiB record every millisecond, open loop, while meanwhile runs, and returns the acknowledgement
+// latencies. A failed record is an error.
+func (b *bench) ackLatencies(c *trio, topic string, meanwhile func() error) (map[string]float64, error) {
 	client, err := c.producer(kgo.DefaultProduceTopic(topic), kgo.ProducerLinger(0), kgo.MaxBufferedRecords(1<<20))
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func (b *bench) waits(c *trio, topic string, meanwhile func() error) (map[string
 
 func (b *bench) steadyLatency(_ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, pausePartitions, ledByEach[:1], func(c *trio, topics []string) (map[string]float64, error) {
-		return b.waits(c, topics[0], func() error {
+		return b.ackLatencies(c, topics[0], func() error {
 			time.Sleep(time.Duration(b.seconds * float64(time.Second)))
 			return nil
 		})
@@ -59,8 +59,8 @@ func (b *bench) steadyLatency(_ []server, r *row) ([]figure, error) {
 	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(0.5), makeFigure("longest", "longest", samples)}, err
 }
 
-// leaderFault measures waits while the leader, which is not the active controller, is taken away, replaced, and brought back
-// until it is in sync.
+// leaderFault measures produce latency while the leader, which is not the active controller, fails, is replaced and
+// rejoins the ISR.
 func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
 	return b.trios(func(c *trio, _ int) (map[string]float64, error) {
 		quorum, err := c.quorum(b.ctx)
@@ -74,8 +74,8 @@ func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
 				resp, err := req.RequestWith(b.ctx, c.client.Broker(int(quorum.LeaderID)))
 				return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
 			}
-			return b.waits(c, topics[0], func() error {
-				return errors.Join(away(c.members[id-1]), b.until("another leader", replaced), back(c.members[id-1]), c.whole(b.ctx))
+			return b.ackLatencies(c, topics[0], func() error {
+				return errors.Join(away(c.members[id-1]), b.until("another leader", replaced), back(c.members[id-1]), c.awaitHealthy(b.ctx))
 			})
 		})
 	})
@@ -83,7 +83,7 @@ func (b *bench) leaderFault(away, back func(member) error) ([]sample, error) {
 
 func (b *bench) restartMember(m member) error { return m.Start(b.ctx) }
 
-// leaderHangs leaves no closed connection as evidence: both kinds wait for the same session to end.
+// leaderHangs pauses the leader. No connection closes, so both Stele and Kafka wait for the session timeout.
 func (b *bench) leaderHangs(_ []server, _ *row) ([]figure, error) {
 	send := func(signal syscall.Signal) func(member) error {
 		return func(m member) error { return syscall.Kill(m.Pid(), signal) }

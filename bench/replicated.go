@@ -21,13 +21,13 @@ import (
 	"github.com/stelelog/stele/bench/replay"
 )
 
-// replicatedRows end with those that restart a node, which leaves a JVM cold.
+// replicatedRows returns the three-node rows. Those that restart a node come last because they leave a cold JVM.
 func replicatedRows() []row {
 	rows := []row{
 		{name: "18 partitions, a connection to each broker, batch 16 KiB", section: sectionReplicated, measure: (*bench).replicatedProduce,
-			load: load{partitions: 6, conns: 3}, reach: reach{cpuAtMost: 0.6, rateAtLeast: 1}},
+			load: load{partitions: 6, conns: 3}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 1}},
 		{name: "one partition, one connection, batch 16 KiB, 5 in flight", section: sectionReplicated, measure: (*bench).replicatedProduce,
-			load: load{partitions: 1, conns: 1}, reach: reach{cpuAtMost: 0.6, rateAtLeast: 3}},
+			load: load{partitions: 1, conns: 1}, targets: targets{cpuAtMost: 0.6, rateAtLeast: 3}},
 		{name: "transactions of 1,000 records of 1 KiB, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 1 << 10}},
 		{name: "transactions of 1,000 records of 100 B, one producer", section: sectionReplicated, measure: (*bench).transactions, load: load{record: 100}},
 		{name: "a new replica catches up", section: sectionReplicated, measure: (*bench).catchUp},
@@ -42,10 +42,10 @@ func replicatedRows() []row {
 	return rows
 }
 
-// ledFrom is all three brokers, beginning with one.
+// ledFrom returns a three-replica assignment with the given preferred leader.
 func ledFrom(leader int32) []int32 { return []int32{leader, leader%3 + 1, (leader+1)%3 + 1} }
 
-// ledByEach has a list of replicas for each broker as the leader.
+// ledByEach has one assignment per preferred leader.
 var ledByEach = [][]int32{ledFrom(1), ledFrom(2), ledFrom(3)}
 
 // withTopics measures on new topics, one for each list of replicas, in which every partition has replicated a first record.
@@ -137,7 +137,7 @@ func produceJob(leader member, topic string, partitions int, seconds float64, by
 		Acks: -1, Conns: 1, Seconds: seconds, Bytes: bytes}
 }
 
-// replicatedProduce replays to as many leaders as the load has connections. A byte counts once, though it is stored three times.
+// replicatedProduce replays to one leader per connection. Bytes are counted once, not per replica.
 func (b *bench) replicatedProduce(_ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, r.load.partitions, ledByEach[:r.load.conns], func(c *trio, topics []string) (map[string]float64, error) {
 		return c.costOf(func(total *replay.Result) error {
@@ -161,7 +161,7 @@ func (b *bench) replicatedProduce(_ []server, r *row) ([]figure, error) {
 	return r.throughputFigures(samples)[:2], err
 }
 
-// producer is franz-go, idempotent, with the pause between retries that the Java client begins with.
+// producer returns an idempotent franz-go producer with the Java client's initial retry backoff.
 func (c *trio) producer(options ...kgo.Opt) (*kgo.Client, error) {
 	const backoff = 100 * time.Millisecond
 	return kgo.NewClient(append(options, kgo.SeedBrokers(c.members[0].Addr(), c.members[1].Addr(), c.members[2].Addr()),
@@ -189,7 +189,7 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 			}
 			return errors.Join(client.Flush(b.ctx), outcome.Err(), client.EndTransaction(b.ctx, kgo.TryCommit))
 		}
-		if err := commit(); err != nil { // which finds the coordinator and the leaders
+		if err := commit(); err != nil { // discovers the coordinator and leaders
 			return nil, err
 		}
 		return c.costOf(func(total *replay.Result) (err error) {
@@ -204,7 +204,7 @@ func (b *bench) transactions(_ []server, r *row) ([]figure, error) {
 	return []figure{makeFigure("cpu", "broker CPU s/GB", samples).atMost(0.6), makeFigure("requests", "transactions/s", samples).atLeast(1.5)}, err
 }
 
-// catchUp adds a replica to a partition and measures from its first byte to its last, beside a bare copy of the same file.
+// catchUp measures a new replica's replication rate against a plain copy of the same file.
 func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 	samples, err := b.warmTrios(r, 1, [][]int32{{1}}, func(c *trio, topics []string) (map[string]float64, error) {
 		if _, err := replayOn(produceJob(c.members[0], topics[0], 1, 60, b.bytes/4), -1); err != nil {
@@ -239,7 +239,7 @@ func (b *bench) catchUp(_ []server, r *row) ([]figure, error) {
 		values["bare"] = values["rate"] / (float64(size) / mega / bare.Seconds())
 		return values, err
 	})
-	return append(r.throughputFigures(samples)[:2], makeFigure("bare", "part of a bare copy's rate", samples).steleAtLeast(0.7)), err
+	return append(r.throughputFigures(samples)[:2], makeFigure("bare", "fraction of plain copy rate", samples).steleAtLeast(0.7)), err
 }
 
 // bareCopy sends a file over loopback into another, which it removes again. The bytes stay in the kernel (sendfile, splice).

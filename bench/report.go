@@ -15,13 +15,13 @@ import (
 // sample is one round: figures by server and name.
 type sample map[string]map[string]float64
 
-// figure is one thing measured of both, by round.
+// figure is one metric of both servers, by round.
 type figure struct {
 	Name  string    `json:"name"`
 	Unit  string    `json:"unit"`
 	Stele []float64 `json:"stele"`
 	Kafka []float64 `json:"kafka,omitempty"`
-	// Ratio is the median of Stele's to Kafka's within a round, Low and High the least and the greatest.
+	// Ratio, Low and High are the median, minimum and maximum of the per-round Stele/Kafka ratios.
 	Ratio float64 `json:"ratio,omitempty"`
 	Low   float64 `json:"low,omitempty"`
 	High  float64 `json:"high,omitempty"`
@@ -60,7 +60,7 @@ func (f figure) want(text string, met bool) figure {
 	return f
 }
 
-// atMost and atLeast say what the ratio is meant to be; 0: nothing is.
+// atMost and atLeast set the target ratio. 0 means no target.
 func (f figure) atMost(ratio float64) figure {
 	if ratio == 0 || f.Ratio == 0 {
 		return f
@@ -75,13 +75,13 @@ func (f figure) atLeast(ratio float64) figure {
 	return f.want(fmt.Sprintf("ratio >= %.3g", ratio), f.Ratio >= ratio)
 }
 
-// plain leaves the ratio out, where it says nothing.
+// plain omits the ratio.
 func (f figure) plain() figure {
 	f.Ratio, f.Low, f.High = 0, 0, 0
 	return f
 }
 
-// steleAtLeast and steleAtMost are about Stele's own value.
+// steleAtLeast and steleAtMost set a target for Stele's absolute value.
 func (f figure) steleAtLeast(v float64) figure {
 	return f.want(fmt.Sprintf(">= %.3g", v), median(f.Stele) >= v)
 }
@@ -128,7 +128,7 @@ func (r *report) save(file string) error {
 	return os.WriteFile(file, append(text, '\n'), 0o644)
 }
 
-// add puts a row in, in place of an earlier one of the same name.
+// add adds a row, replacing any with the same name.
 func (r *report) add(of row, figures []figure) {
 	r.Machine = thisMachine()
 	next := rowReport{Section: of.section, Name: of.name, Rounds: len(figures[0].Stele), Figures: figures}
@@ -141,7 +141,7 @@ func (r *report) add(of row, figures []figure) {
 	r.Rows = append(r.Rows, next)
 }
 
-// markdown writes a table for each section. A ratio in bold misses its reach.
+// markdown writes one table per section. Ratios that miss their target are bold.
 func (r *report) markdown(w io.Writer) {
 	fmt.Fprintf(w, "%s\n", r.Machine)
 	for _, section := range []string{sectionProduce, sectionConsume, sectionFlush, sectionCompact, sectionTools, sectionLatency, sectionProcess, sectionReplicated, sectionPauses, sectionCluster, sectionGroups} {
@@ -189,7 +189,7 @@ func (r *report) markdown(w io.Writer) {
 			}
 		}
 	}
-	fmt.Fprintf(w, "\n%d figures within the reach, %d not (in bold).\n", met, missed)
+	fmt.Fprintf(w, "\n%d targets met, %d missed (in bold).\n", met, missed)
 }
 
 func (f figure) cells(w io.Writer) {

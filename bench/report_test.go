@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// A report gives the median of the ratios within rounds, not the ratio of medians, with their spread, marks what misses
-// its reach, and keeps rows of earlier runs.
+// A report shows the median and range of per-round ratios, marks missed targets, and keeps rows from earlier runs.
 func TestReport(t *testing.T) {
 	t.Parallel()
 	samples := []sample{
@@ -26,7 +25,7 @@ func TestReport(t *testing.T) {
 	for _, want := range []string{
 		"| produce | 90.0, 30.0 | **2.00** (1.00 to 3.00) | 1.00, 2.00 | 0.50 (0.25 to 1.00) |",
 		"| alone | 5.00 | | | |",
-		"1 figures within the reach, 1 not",
+		"1 targets met, 1 missed",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no %q in\n%s", want, out.String())

@@ -8,12 +8,12 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// fixture says which servers a row is measured on.
+// fixture selects the servers that a row runs on.
 type fixture int
 
 const (
 	own   fixture = iota // the row starts its own
-	bound                // both bound to one core; the generator has the other
+	bound                // servers pinned to one core, the generator to another
 	free                 // both on all cores, which they share with their clients
 	three                // three nodes of each, on all cores
 )
@@ -25,11 +25,11 @@ type row struct {
 	fixture fixture
 	quick   bool // also measured with -quick
 	load    load
-	reach   reach
+	targets targets
 	measure func(b *bench, servers []server, r *row) ([]figure, error)
 }
 
-// load is what a row's generator does.
+// load configures a row's generator.
 type load struct {
 	partitions, record, batch, conns int
 	acks                             int16
@@ -37,8 +37,8 @@ type load struct {
 	rate                             int
 }
 
-// reach is what the ratios of Stele's figures to Kafka's are meant to come to; 0: nothing.
-type reach struct {
+// targets holds the target Stele/Kafka ratios. 0 means no target.
+type targets struct {
 	cpuAtMost, rateAtLeast, p99AtMost, memoryAtMost float64
 }
 
@@ -50,10 +50,10 @@ const (
 	sectionCompact    = "Compaction: the broker on one core"
 	sectionTools      = "Kafka's own tools, on the same two cores as the broker"
 	sectionLatency    = "End-to-end latency, ms"
-	sectionProcess    = "Starts and memory"
+	sectionProcess    = "Startup and memory"
 	sectionReplicated = "Replicated produce: three nodes and their clients on all cores, three replicas, acks=all"
-	sectionPauses     = "Three replicas: what a producer of 1,000 records a second waits, ms"
-	sectionCluster    = "Three nodes, each broker and controller, default settings"
+	sectionPauses     = "Produce latency at 1,000 records/s with three replicas, ms"
+	sectionCluster    = "Failover: three combined nodes, default settings"
 )
 
 func allRows(every bool) []row {
@@ -77,7 +77,7 @@ func allRows(every bool) []row {
 	}
 	produce := func(l load, quick bool) {
 		rows = append(rows, row{name: "produce " + l.String(), section: sectionProduce, fixture: bound, quick: quick, load: l,
-			reach: reach{cpuAtMost: 0.6, rateAtLeast: 1.5, memoryAtMost: 0.2}, measure: (*bench).produceRow})
+			targets: targets{cpuAtMost: 0.6, rateAtLeast: 1.5, memoryAtMost: 0.2}, measure: (*bench).produceRow})
 	}
 	codecs := []record.Codec{record.None, record.LZ4, record.Zstd}
 	if every {
@@ -122,15 +122,15 @@ func allRows(every bool) []row {
 	}
 	durable := with(func(l *load) { l.batch, l.conns = 0, 64 })
 	rows = append(rows, row{name: "flush.messages=1 " + durable.String(), section: sectionFlush, fixture: bound, quick: true, load: durable,
-		reach: reach{memoryAtMost: 0.2}, measure: (*bench).flushRow})
+		targets: targets{memoryAtMost: 0.2}, measure: (*bench).flushRow})
 	for _, codec := range []record.Codec{record.None, record.LZ4} {
 		rows = append(rows, row{name: fmt.Sprintf("compaction, %s, 1 partition of 384 MB, 100,000 keys", codecName(codec)), section: sectionCompact, fixture: bound,
-			quick: codec == record.None, load: with(func(l *load) { l.partitions, l.record, l.codec = 1, 512, codec }), reach: reach{cpuAtMost: 0.6, memoryAtMost: 0.2},
+			quick: codec == record.None, load: with(func(l *load) { l.partitions, l.record, l.codec = 1, 512, codec }), targets: targets{cpuAtMost: 0.6, memoryAtMost: 0.2},
 			measure: (*bench).compactRow})
 	}
 	consume := func(name string, groups int, codec record.Codec, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
 		rows = append(rows, row{name: fmt.Sprintf("consume %s, %s, groups=%d", name, codecName(codec), groups), section: sectionConsume, fixture: bound,
-			quick: quick, load: with(func(l *load) { l.conns, l.codec = groups, codec }), reach: reach{cpuAtMost: 0.6, rateAtLeast: 1.5}, measure: measure})
+			quick: quick, load: with(func(l *load) { l.conns, l.codec = groups, codec }), targets: targets{cpuAtMost: 0.6, rateAtLeast: 1.5}, measure: measure})
 	}
 	for _, groups := range []int{1, 10} {
 		consume("hot", groups, record.None, groups == 1, (*bench).hotRow)
@@ -139,12 +139,12 @@ func allRows(every bool) []row {
 	}
 	for _, rate := range []int{200, 1000, 5000} {
 		rows = append(rows, row{name: fmt.Sprintf("replayed, %d records/s of 1 KiB", rate), section: sectionLatency, fixture: bound, quick: rate == 1000,
-			load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1, rate: rate}, reach: reach{cpuAtMost: 0.6, p99AtMost: 0.5}, measure: (*bench).latencyRow})
+			load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1, rate: rate}, targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5}, measure: (*bench).latencyRow})
 	}
 
 	tool := func(name string, l load, quick bool, measure func(*bench, []server, *row) ([]figure, error)) {
 		rows = append(rows, row{name: name + " " + l.String(), section: sectionTools, fixture: free, quick: quick, load: l,
-			reach: reach{cpuAtMost: 0.6, rateAtLeast: 1}, measure: measure})
+			targets: targets{cpuAtMost: 0.6, rateAtLeast: 1}, measure: measure})
 	}
 	producer := (*bench).producerPerformance
 	tool("ProducerPerformance", base, true, producer)
@@ -156,11 +156,11 @@ func allRows(every bool) []row {
 	tool("ProducerPerformance", with(func(l *load) { l.batch = 1000 << 10 }), false, producer)
 	tool("ConsumerPerformance", base, true, (*bench).consumerPerformance)
 	rows = append(rows, row{name: "EndToEndLatency, a record of 1 KiB at a time", section: sectionLatency, fixture: free, quick: false,
-		load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1}, reach: reach{p99AtMost: 0.5}, measure: (*bench).endToEnd})
+		load: load{partitions: 1, record: 1 << 10, conns: 1, acks: -1}, targets: targets{p99AtMost: 0.5}, measure: (*bench).endToEnd})
 	return rows
 }
 
-// batchFor is the size of batches of a producer that fills its requests: with many partitions each gets a small one.
+// batchFor returns the batch size of a producer that fills its requests. More partitions mean smaller batches.
 func batchFor(partitions int) int {
 	if partitions > 64 {
 		return 2 << 10

@@ -24,19 +24,19 @@ import (
 // kafkaJVM are the flags of Kafka's own kafka-server-start.sh.
 const kafkaJVM = "-Xmx1G -Xms1G -server -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent -Djava.awt.headless=true"
 
-// deleteSoon makes the files of deleted topics go at once, so that those of earlier measurements are not written back
-// to disk during the next. It is the only setting that is not the default.
+// deleteSoon removes deleted topics' files immediately, so that their writeback does not affect the next measurement.
+// It is the only non-default setting.
 const deleteSoon = "log.segment.delete.delay.ms=0"
 
-// server is a broker of either kind: a data directory, ports, and at most one process.
+// server is a Stele or Kafka broker: a data directory, ports, and at most one process.
 type server interface {
 	name() string
-	// format makes an empty data directory and whatever must be done before the first start.
+	// format prepares an empty data directory for the first start.
 	format() error
 	// exec starts the process and does not wait for it.
 	exec() error
 	addr() string
-	// data is the directory with the partitions' directories.
+	// data returns the log directory.
 	data() string
 	pid() int
 	dead() <-chan struct{}
@@ -45,11 +45,11 @@ type server interface {
 	stop()
 }
 
-// process is what both have in common.
+// process is the part of server shared by Stele and Kafka.
 type process struct {
 	dir         string
 	port, cport int
-	cpu         int // the only one it may use, -1: all
+	cpu         int // CPU to pin to, or -1
 	cmd         *exec.Cmd
 	done        chan struct{}
 }
@@ -127,7 +127,7 @@ func (p *process) stop() {
 type stele struct {
 	process
 	b    *bench
-	http int // port of profiles, 0 for none
+	http int // pprof port, or 0
 }
 
 func (s *stele) name() string { return "stele" }
@@ -141,7 +141,7 @@ func (s *stele) format() (err error) {
 	return s.fresh(s.b)
 }
 
-// httpAddr is where profiles are served, "" for nowhere.
+// httpAddr returns the pprof address, or "".
 func (s *stele) httpAddr() string {
 	if s.http == 0 {
 		return ""
@@ -179,7 +179,7 @@ func (k *kafka) exec() error {
 	return k.start(cmd)
 }
 
-// firstAck waits for the first acknowledged write, and says how long after since it came.
+// firstAck returns the time from since to the first acknowledged write.
 func (b *bench) firstAck(s server, topic string, since time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Minute)
 	defer cancel()

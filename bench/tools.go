@@ -41,7 +41,7 @@ func (b *bench) tool(s server, args ...string) (out string, cpu float64, err err
 	return string(text), (after - before).Seconds(), err
 }
 
-// records is how many records the tools move: a tool's own start takes a second, which is not to count for much.
+// records returns a record count large enough to amortize a tool's one-second startup.
 func (b *bench) records(l load) int {
 	return int(min(b.bytes/2, int64(b.seconds*float64(200<<20)))) / l.record
 }
@@ -69,7 +69,7 @@ func (b *bench) producerPerformance(servers []server, r *row) ([]figure, error) 
 		}
 		all := sentLine.FindAllStringSubmatch(out, -1)
 		if len(all) == 0 {
-			return nil, fmt.Errorf("ProducerPerformance said %q", out)
+			return nil, fmt.Errorf("unexpected ProducerPerformance output %q", out)
 		}
 		last := all[len(all)-1]
 		if last[1] != strconv.Itoa(records) {
@@ -111,7 +111,7 @@ func (b *bench) consumerPerformance(servers []server, r *row) ([]figure, error) 
 		// start, end, MB, MB/s, records, records/s, ms of rebalance, ms of fetching, MB/s of that, records/s of that
 		fields := strings.Split(strings.TrimSpace(out), ", ")
 		if len(fields) < 10 {
-			return nil, fmt.Errorf("ConsumerPerformance said %q", out)
+			return nil, fmt.Errorf("unexpected ConsumerPerformance output %q", out)
 		}
 		rate, err := strconv.ParseFloat(fields[8], 64)
 		if err != nil {
@@ -146,7 +146,7 @@ func (b *bench) endToEnd(servers []server, r *row) ([]figure, error) {
 		}
 		m := latencyLines.FindStringSubmatch(out)
 		if m == nil {
-			return nil, fmt.Errorf("EndToEndLatency said %q", out)
+			return nil, fmt.Errorf("unexpected EndToEndLatency output %q", out)
 		}
 		values := map[string]float64{"cpu": cpu / (float64(records*r.load.record) / giga)}
 		for i, name := range []string{"mean", "p50", "p99", "p99.9"} {
@@ -159,6 +159,6 @@ func (b *bench) endToEnd(servers []server, r *row) ([]figure, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.reach.p99AtMost), makeFigure("p99.9", "p99.9", samples),
-		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.reach.cpuAtMost), makeFigure("mean", "mean", samples)}, nil
+	return []figure{makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost), makeFigure("p99.9", "p99.9", samples),
+		makeFigure("cpu", "broker CPU s/GB", samples).atMost(r.targets.cpuAtMost), makeFigure("mean", "mean", samples)}, nil
 }

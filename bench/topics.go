@@ -26,7 +26,7 @@ func (b *bench) createTopic(s server, topic string, partitions int) error {
 	return b.createTopicWith(s, topic, partitions, nil)
 }
 
-// createTopicWith does so with settings of the topic's own.
+// createTopicWith is createTopic with topic configs.
 func (b *bench) createTopicWith(s server, topic string, partitions int, settings map[string]string) error {
 	conn, err := probe.Dial(s.addr(), adminTimeout)
 	if err != nil {
@@ -85,13 +85,13 @@ func (b *bench) deleteTopic(s server, topic string) error {
 	})
 }
 
-// partitionDirs are the directories of a topic's partitions, those included that are being deleted.
+// partitionDirs returns a topic's partition directories, including those being deleted.
 func partitionDirs(s server, topic string) (dirs []string, err error) {
 	name := regexp.MustCompile(`^` + regexp.QuoteMeta(topic) + `[-.]`)
 	err = filepath.WalkDir(s.data(), func(path string, d os.DirEntry, err error) error {
 		switch {
 		case errors.Is(err, os.ErrNotExist):
-			return nil // deleted while we look
+			return nil // deleted concurrently
 		case err == nil && d.IsDir() && name.MatchString(d.Name()):
 			dirs = append(dirs, path)
 			return filepath.SkipDir
@@ -118,8 +118,8 @@ func (b *bench) until(what string, ok func() (bool, error)) error {
 	}
 }
 
-// chill writes a topic's files to disk and drops them from the page cache, without touching anyone else's.
-func chill(s server, topic string) error {
+// evict syncs a topic's files and drops only them from the page cache.
+func evict(s server, topic string) error {
 	dirs, err := partitionDirs(s, topic)
 	if err != nil {
 		return err

@@ -8,8 +8,8 @@ import org.apache.kafka.common.serialization.ByteBufferDeserializer;
 /** Drain BROKER TOPIC PARTITIONS RECORDS: for each empty line on standard input, a new consumer reads the topic. */
 public class Drain {
     public static void main(String[] args) throws Exception {
-        // Closing waits for the fetch that is parked at the log end, which is not reading: hence the short wait. The
-        // socket buffer is the system's, as ours is, and the deserializer is the one that does not copy.
+        // The fetch wait is short because close blocks on the fetch pending at the log end. Like the Go consumer, this
+        // one uses the system's socket buffer size and does not copy values.
         Map<String, Object> config = Map.of("bootstrap.servers", args[0], "auto.offset.reset", "earliest",
             "max.poll.records", 10_000, "fetch.max.wait.ms", 1, "receive.buffer.bytes", -1);
         int records = Integer.parseInt(args[3]);

@@ -125,7 +125,7 @@ func fill(broker string) (topic string, err error) {
 	return topic, err
 }
 
-// report says how fast all records were read, and what each cost in allocations.
+// report records throughput and allocations per record.
 func report(b *testing.B) {
 	b.SetBytes(records * recordSize)
 	b.ReportMetric(float64(records)*float64(b.N)/b.Elapsed().Seconds(), "records/s")
@@ -210,7 +210,7 @@ func BenchmarkKgo(b *testing.B) {
 	report(b)
 }
 
-// BenchmarkJava is Apache Kafka's consumer with the same settings as ours, in a JVM that is warm and has both compilers.
+// BenchmarkJava measures Kafka's consumer with equivalent settings in a warm JVM with both JIT compilers.
 func BenchmarkJava(b *testing.B) {
 	broker, topic := prepare(b)
 	script, err := reference.Script()

@@ -1,7 +1,7 @@
-// Package consumers measures the consumer package beside kgo's and the Java consumer, on the same topic of the same node:
+// Package consumers benchmarks the consumer package, kgo and the Java consumer on the same topic:
 //
 //	go test -bench . -benchtime 5x ./bench/consumers
 //
-// The Java consumer needs what test/interop/install.sh brings.
-// The node is a process of its own. With BENCH_BROKER=host:port it is one that runs already, Apache Kafka for instance.
+// The Java consumer needs test/interop/install.sh. The benchmark starts a Stele process unless BENCH_BROKER=host:port
+// names a running broker.
 package consumers

@@ -1,5 +1,5 @@
-// Package probe measures a broker from outside: when it first acknowledges a write, and what its process costs.
-// It speaks the protocol over one plain connection, so that no client's backoff hides in the figures.
+// Package probe measures a broker externally: the time to its first acknowledged write, and its CPU and memory use. It
+// uses one plain connection so that client backoff does not affect the results.
 package probe
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Conn is one connection on which requests are sent and answered one at a time. It is not safe for concurrent use.
+// Conn is a connection with one request in flight at a time. It is not safe for concurrent use.
 type Conn struct {
 	conn        net.Conn
 	formatter   *kmsg.RequestFormatter
@@ -37,8 +37,7 @@ func Dial(addr string, timeout time.Duration) (*Conn, error) {
 // Close ends the connection.
 func (c *Conn) Close() { c.conn.Close() }
 
-// Request sends req in the version it is set to and returns its answer. After an error the connection is of no
-// further use.
+// Request sends req in its configured version and returns the response. The connection is unusable after an error.
 func (c *Conn) Request(req kmsg.Request) (kmsg.Response, error) {
 	c.correlation++
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
@@ -56,12 +55,12 @@ func (c *Conn) Request(req kmsg.Request) (kmsg.Response, error) {
 		return nil, err
 	}
 	if len(frame) < 4 || int32(binary.BigEndian.Uint32(frame)) != c.correlation {
-		return nil, errors.New("the answer is to another request")
+		return nil, errors.New("response has the wrong correlation ID")
 	}
 	frame = frame[4:]
 	if req.IsFlexible() && req.Key() != kmsg.ApiVersions.Int16() {
 		if len(frame) == 0 || frame[0] != 0 {
-			return nil, errors.New("unexpected tags in the header of an answer")
+			return nil, errors.New("unexpected tagged fields in the response header")
 		}
 		frame = frame[1:]
 	}
@@ -90,10 +89,10 @@ func (c *Conn) Produce(topic string, partition int32, key, value []byte) (int64,
 			return p.BaseOffset, kerr.ErrorForCode(p.ErrorCode)
 		}
 	}
-	return -1, errors.New("an answer without the partition")
+	return -1, errors.New("produce response lacks the partition")
 }
 
-// CreateByMetadata asks for a topic's metadata and with that for its creation.
+// CreateByMetadata auto-creates a topic with a Metadata request.
 func (c *Conn) CreateByMetadata(topic string) error {
 	t := kmsg.NewMetadataRequestTopic()
 	t.Topic = &topic

@@ -17,7 +17,7 @@ func RSS(pid int) (int64, error) { return status(pid, "VmRSS:") }
 // PeakRSS is the most resident memory, in bytes, that a process has had since ResetPeak.
 func PeakRSS(pid int) (int64, error) { return status(pid, "VmHWM:") }
 
-// ResetPeak makes PeakRSS begin anew.
+// ResetPeak resets the value that PeakRSS returns.
 func ResetPeak(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0o200)
 }
@@ -42,7 +42,7 @@ func CPU(pid int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// The command, in parentheses, may hold anything; fields 14 and 15 count from the state after it.
+	// The command name may contain any character, so locate fields 14 and 15 from its closing parenthesis.
 	_, rest, ok := strings.Cut(string(text[strings.LastIndexByte(string(text), ')'):]), " ")
 	fields := strings.Fields(rest)
 	if !ok || len(fields) < 13 {

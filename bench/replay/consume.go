@@ -21,7 +21,7 @@ import (
 
 // The defaults of a Java consumer.
 const (
-	fetchVersion      = 12 // the newest that names topics by name
+	fetchVersion      = 12 // the last version with topic names
 	fetchMaxBytes     = 50 << 20
 	fetchPartitionMax = 1 << 20
 	fetchMaxWait      = 500
@@ -109,7 +109,7 @@ func newFetcher(j *Job, batchSize, records int) (*fetcher, error) {
 		next: make([]int64, j.Partitions)}, nil
 }
 
-// pass reads everything once; timed: until the deadline at most.
+// pass reads every partition once, stopping at the deadline if timed is set.
 func (f *fetcher) pass(ends []int64, deadline time.Time, timed bool) error {
 	clear(f.next)
 	for {
@@ -134,20 +134,20 @@ func (f *fetcher) pass(ends []int64, deadline time.Time, timed bool) error {
 	}
 }
 
-// fetch sends the request and drops the records that come, all but how many they are. It returns the batches.
+// fetch sends one request, discards the records and returns the batch count.
 func (f *fetcher) fetch() (batches int64, err error) {
 	f.frame = f.format.AppendRequest(f.frame[:0], f.req, 1)
 	if _, err := f.in.nc.Write(f.frame); err != nil {
 		return 0, err
 	}
 	f.requests++
-	batches, err = f.answer()
+	batches, err = f.readResponse()
 	f.batches += batches
 	return batches, err
 }
 
-// answer reads an answer to Fetch, version 12, of one topic.
-func (f *fetcher) answer() (batches int64, err error) {
+// readResponse parses a single-topic Fetch v12 response.
+func (f *fetcher) readResponse() (batches int64, err error) {
 	in := f.in
 	size := int64(in.uint32())
 	end := in.read + size
@@ -188,7 +188,7 @@ func (f *fetcher) answer() (batches int64, err error) {
 	return batches, in.err
 }
 
-// EndOffsets asks where the partitions end.
+// EndOffsets returns the latest offset of each partition.
 func EndOffsets(addr, topic string, partitions int) ([]int64, error) {
 	conn, err := probe.Dial(addr, 10*time.Second)
 	if err != nil {
@@ -220,8 +220,7 @@ func EndOffsets(addr, topic string, partitions int) ([]int64, error) {
 	return ends, nil
 }
 
-// stream reads a connection. What is skipped is dropped by the kernel (MSG_TRUNC) and never copied. The first error
-// stays.
+// stream reads a connection and discards skipped bytes in the kernel (MSG_TRUNC). The first error is sticky.
 type stream struct {
 	nc   *net.TCPConn
 	raw  syscall.RawConn
@@ -285,7 +284,7 @@ func (s *stream) tags() {
 	}
 }
 
-// maxDrop is how many bytes one call may drop: in time to make room for more.
+// maxDrop limits the bytes discarded per call, so that the socket buffer is freed promptly.
 const maxDrop = 1 << 20
 
 func (s *stream) skip(n int) {
@@ -296,7 +295,7 @@ func (s *stream) skip(n int) {
 	have := min(n, s.w-s.r)
 	s.r += have
 	n -= have
-	if n > 0 && n <= len(s.buf) { // header fields or a small batch: one call takes what follows them, too
+	if n > 0 && n <= len(s.buf) { // short skip: one read also gets the following fields
 		if s.need(n); s.err == nil {
 			s.read -= int64(n)
 		}
@@ -323,7 +322,7 @@ func (s *stream) skip(n int) {
 // drop takes up to n bytes off a socket without copying them.
 func drop(fd, n int) (int, error) {
 	for {
-		// The buffer is only there to be counted: MSG_TRUNC leaves it alone.
+		// MSG_TRUNC needs a length but no buffer.
 		m, _, errno := unix.Syscall6(unix.SYS_RECVFROM, uintptr(fd), 0, uintptr(n), unix.MSG_TRUNC, 0, 0)
 		switch errno {
 		case 0:

@@ -1,10 +1,9 @@
 //go:build linux
 
-// Package replay is a load generator that hardly costs anything: it sends Produce frames that were built before the
-// clock started, over plain TCP, and drops what it fetches inside the kernel. On two cores that leaves one to the broker
-// and shows the broker's cost, not a client's.
+// Package replay is a low-overhead load generator. It sends prebuilt Produce frames over plain TCP and discards fetched
+// data in the kernel, so that results reflect the broker's cost and not a client's.
 //
-// A job runs in a process of its own (Main), so that it can be bound to a core: its parent starts it there.
+// Each job runs in its own process (see Main), which the parent can pin to a core.
 package replay
 
 import (
@@ -31,11 +30,11 @@ const (
 	Sendfile = "sendfile" // serve the files of Dir to one connection by bare sendfile
 )
 
-// Job is what to do. Fields that a kind has no use for are zero.
+// Job describes a workload. Fields that do not apply to its kind are zero.
 type Job struct {
 	Kind string
 	Addr string
-	// PID is the broker, whose CPU time is measured between the first byte and the last; 0: nobody's.
+	// PID is the broker process whose CPU time is measured during the job, or 0.
 	PID        int
 	Topic      string
 	Partitions int
@@ -44,22 +43,22 @@ type Job struct {
 	RecordSize, BatchSize int
 	Codec                 record.Codec
 	Acks                  int16
-	Conns                 int // of Consume: groups, each of which reads everything
+	Conns                 int // for Consume, each connection reads everything
 	Seconds               float64
 	Bytes                 int64 // of records, before compression
 	Passes                int
-	Rate                  int    // of Latency: records a second
-	Dir                   string // of Sendfile
+	Rate                  int    // records per second, for Latency
+	Dir                   string // for Sendfile
 }
 
-// Result is what came of a job.
+// Result holds a job's measurements.
 type Result struct {
-	Bytes    int64 // of records, before compression; of Discard: bytes
+	Bytes    int64 // uncompressed record bytes; raw bytes for Discard
 	Requests int64
 	Seconds  float64
 	// BrokerCPU and OwnCPU are seconds of processor time.
 	BrokerCPU, OwnCPU float64
-	// P50 to Max are milliseconds, of Latency.
+	// P50 to Max are a Latency job's results in milliseconds.
 	P50, P99, P999, Max float64 `json:",omitempty"`
 }
 
@@ -77,7 +76,7 @@ func Main(in io.Reader, out io.Writer) error {
 		return fmt.Errorf("unknown kind of job %q", job.Kind)
 	}
 	if job.Kind == Latency {
-		runtime.GOMAXPROCS(3) // a thread that sleeps in the kernel keeps nobody waiting, also on one core
+		runtime.GOMAXPROCS(3) // so that a thread in a syscall does not block the others
 	} else {
 		runtime.GOMAXPROCS(1)
 	}
@@ -88,7 +87,7 @@ func Main(in io.Reader, out io.Writer) error {
 	return json.NewEncoder(out).Encode(result)
 }
 
-// clock measures a stretch of work: time, the broker's processor time and our own.
+// clock measures wall time, broker CPU time and generator CPU time.
 type clock struct {
 	pid         int
 	start       time.Time
@@ -129,13 +128,13 @@ func ownCPU() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// batch builds the batch that a job sends again and again. Values are words out of a small vocabulary and numbers, so
-// that codecs find about as much to do as in logs and events. It says how many records and record bytes it holds.
+// batch returns the batch that a job replays, with its record count and record bytes. Values mix words and numbers so
+// that they compress like typical logs and events.
 func (j *Job) batch() (b []byte, records int, bytes int64, err error) {
 	random := rand.New(rand.NewPCG(1, 2))
 	builder := record.NewBuilder(record.BuilderOptions{Codec: j.Codec, Level: record.DefaultLevel, SizeHint: j.BatchSize + j.RecordSize})
 	now := time.Now().UnixMilli()
-	const overhead = 12 // of a record around its value
+	const overhead = 12 // bytes per record besides the value
 	room := j.BatchSize - record.HeaderSize
 	for records == 0 || room >= j.RecordSize+overhead {
 		if err := builder.Append(now, nil, Value(random, j.RecordSize), nil); err != nil {
@@ -159,7 +158,7 @@ func Value(random *rand.Rand, size int) []byte {
 	return v[:size]
 }
 
-var errShort = errors.New("the broker's answer is not what was expected")
+var errShort = errors.New("malformed response from the broker")
 
 // fileNames lists the log files of a topic's directories below dir.
 func fileNames(dir string) ([]string, error) {

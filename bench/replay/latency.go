@@ -15,15 +15,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// warmUp is the part of a latency job, at its start, that is not counted.
+// warmUp is the initial fraction of a latency job that is not measured.
 const warmUp = 0.2
 
-// latency sends one record in each request, at a fixed rate, and measures until a consumer that waits for it in Fetch
-// has it. A record's time runs from when it was due to be sent, not from when it could be: a stall counts against all
-// that were due in it.
+// latency sends single-record requests at a fixed rate and measures the time until a waiting consumer receives each.
+// Timing starts at the scheduled send time, to avoid coordinated omission.
 func latency(j *Job) (*Result, error) {
 	if j.Partitions != 1 || j.BatchSize != 0 {
-		return nil, fmt.Errorf("latency wants one partition and a record a request")
+		return nil, fmt.Errorf("latency jobs require one partition and one record per request")
 	}
 	batch, records, perBatch, err := j.batch()
 	if err != nil {
@@ -55,18 +54,18 @@ func latency(j *Job) (*Result, error) {
 	start := time.Now().Add(10 * time.Millisecond)
 	due := func(i int) time.Time { return start.Add(time.Duration(i) * interval) }
 	failed := make(chan error, 3)
-	go func() { // answers to the producer
+	go func() { // reads Produce responses
 		_, err := io.Copy(io.Discard, nc)
 		failed <- fmt.Errorf("producer's connection: %w", err)
 	}()
 	go func() {
-		// A thread of its own that sleeps in the kernel: the runtime's timers are good for a millisecond only.
+		// Use nanosleep on a dedicated thread, because runtime timers have only millisecond precision.
 		runtime.LockOSThread()
 		_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
 		for i := range total {
 			for wait := time.Until(due(i)); wait > 0; wait = time.Until(due(i)) {
 				ts := unix.NsecToTimespec(int64(wait))
-				_ = unix.Nanosleep(&ts, nil) // woken early, it sleeps again
+				_ = unix.Nanosleep(&ts, nil) // the loop handles early wakeups
 			}
 			if _, err := nc.Write(frame); err != nil {
 				failed <- err
@@ -92,7 +91,7 @@ func latency(j *Job) (*Result, error) {
 			now := time.Now()
 			for end := i + int(n); i < end; i++ {
 				if i >= first {
-					_ = h.RecordValue(max(1, int64(now.Sub(due(i))/time.Microsecond))) // a minute at most: the job fails before
+					_ = h.RecordValue(max(1, int64(now.Sub(due(i))/time.Microsecond))) // in range: the job times out within a minute
 				}
 			}
 			got.Store(int64(i))
@@ -103,7 +102,7 @@ func latency(j *Job) (*Result, error) {
 	case err = <-received:
 	case err = <-failed:
 	case <-time.After(time.Duration(j.Seconds*float64(time.Second)) + 30*time.Second):
-		err = fmt.Errorf("%d of %d records after half a minute more", got.Load(), total)
+		err = fmt.Errorf("received only %d of %d records after a further 30s", got.Load(), total)
 	}
 	if err != nil {
 		return nil, err

@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// inFlight is how many requests a producer of Kafka's defaults has on the way.
+	// inFlight is Kafka's default max.in.flight.requests.per.connection.
 	inFlight = 5
-	// maxRequest is about how much a producer of Kafka's defaults puts into a request.
+	// maxRequest is Kafka's default max.request.size.
 	maxRequest = 1 << 20
-	// produceVersion is the newest that names topics by name.
+	// produceVersion is the last version with topic names.
 	produceVersion = 12
 	produceTimeout = 30_000
 )
@@ -78,14 +78,14 @@ func produce(j *Job) (*Result, error) {
 		defer nc.Close()
 		conns[i] = &producer{nc: nc, frames: frames, next: i % len(frames), slots: make(chan struct{}, inFlight), sent: make(chan int, inFlight)}
 	}
-	// Each partition has its first batch, which makes files, before the clock starts.
+	// Write each partition's first batch, which creates its files, before timing starts.
 	first := bufio.NewReader(conns[0].nc)
 	var buf []byte
 	for _, frame := range frames {
 		if _, err := conns[0].nc.Write(frame); err != nil {
 			return nil, err
 		}
-		if buf, err = checkAnswer(first, buf, len(j.Topic)); err != nil {
+		if buf, err = checkResponse(first, buf, len(j.Topic)); err != nil {
 			return nil, err
 		}
 	}
@@ -116,10 +116,10 @@ func produce(j *Job) (*Result, error) {
 			var buf []byte
 			for i := range p.sent {
 				var err error
-				if buf, err = checkAnswer(answers, buf, len(j.Topic)); err != nil {
+				if buf, err = checkResponse(answers, buf, len(j.Topic)); err != nil {
 					errs <- err
 					p.nc.Close()
-					for range p.sent { // lets the writer come to its end
+					for range p.sent { // unblock the writer
 						<-p.slots
 					}
 					return
@@ -143,8 +143,8 @@ func produce(j *Job) (*Result, error) {
 	}
 }
 
-// checkAnswer reads an answer to Produce and looks at its error codes only.
-func checkAnswer(r *bufio.Reader, buf []byte, topic int) ([]byte, error) {
+// checkResponse reads a Produce response and checks only its error codes.
+func checkResponse(r *bufio.Reader, buf []byte, topic int) ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
 		return buf, err

@@ -16,14 +16,14 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// framed is an answer as it comes over the wire: size, correlation id, header tags, body.
+// framed encodes a response: size, correlation ID, header tags, body.
 func framed(resp kmsg.Response) []byte {
 	body := resp.AppendTo([]byte{0, 0, 0, 1, 0})
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...)
 }
 
-// The generator's own reading of answers to Produce finds the error of any partition and nothing else.
-func TestCheckAnswer(t *testing.T) {
+// The generator's Produce response parser detects an error in any partition and accepts valid responses.
+func TestCheckResponse(t *testing.T) {
 	t.Parallel()
 	const topic, partitions = "produce", 300
 	answer := func(failing int32) []byte {
@@ -43,20 +43,20 @@ func TestCheckAnswer(t *testing.T) {
 		return framed(resp)
 	}
 	for _, failing := range []int32{-1, 0, 150, partitions - 1} {
-		_, err := checkAnswer(bufio.NewReader(bytes.NewReader(answer(failing))), nil, len(topic))
+		_, err := checkResponse(bufio.NewReader(bytes.NewReader(answer(failing))), nil, len(topic))
 		if failed := errors.Is(err, kerr.NotLeaderForPartition); failed != (failing >= 0) || err != nil && !failed {
 			t.Errorf("partition %d failing: %v", failing, err)
 		}
 	}
 	cut := answer(-1)
 	cut = append(binary.BigEndian.AppendUint32(nil, uint32(len(cut)-14)), cut[4:len(cut)-10]...)
-	if _, err := checkAnswer(bufio.NewReader(bytes.NewReader(cut)), nil, len(topic)); err == nil {
+	if _, err := checkResponse(bufio.NewReader(bytes.NewReader(cut)), nil, len(topic)); err == nil {
 		t.Error("a short answer went through")
 	}
 }
 
-// The generator counts the whole batches of an answer to Fetch, moves on by as many records, and takes exactly the bytes
-// of the answer off the connection, small ones copied and large ones dropped in the kernel.
+// The generator counts the complete batches of a Fetch response, advances its offsets, and consumes exactly the
+// response's bytes, whether it copies or discards them.
 func TestFetchCountsWhatItDrops(t *testing.T) {
 	t.Parallel()
 	j := &Job{Topic: "consume", Partitions: 3, RecordSize: 100, BatchSize: 8 << 10, Codec: record.None}

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serveFiles is the yardstick for hot consume: a process that does nothing but sendfile. It prints its address, then
-// sends the files in Dir over and over to whoever connects first, until that one hangs up.
+// serveFiles is the sendfile baseline for cached fetches. It prints its address and sends the files in Dir repeatedly
+// until the first client disconnects.
 func serveFiles(j *Job, out io.Writer) (*Result, error) {
 	names, err := fileNames(j.Dir)
 	if err != nil {
@@ -36,7 +36,7 @@ func serveFiles(j *Job, out io.Writer) (*Result, error) {
 		return nil, err
 	}
 	defer f.Close()
-	socket := int(f.Fd()) // and it blocks from now on
+	socket := int(f.Fd()) // also switches it to blocking mode
 	runtime.LockOSThread()
 	r := &Result{}
 	for {
@@ -75,7 +75,7 @@ func sendWhole(socket int, name string) (sent int64, err error) {
 	}
 }
 
-// discard drops what comes for Seconds.
+// discard reads and drops data for j.Seconds.
 func discard(j *Job) (*Result, error) {
 	nc, err := net.Dial("tcp", j.Addr)
 	if err != nil {

@@ -28,7 +28,7 @@ type admins struct {
 	wg     sync.WaitGroup
 
 	mu      sync.Mutex
-	things  map[string]*thing
+	things  map[string]*resource
 	ids     map[int64]bool
 	faults  []string
 	acked   map[string]int64 // by kind of change
@@ -39,7 +39,7 @@ type admins struct {
 }
 
 // resource is a topic or a user with a quota.
-type thing struct {
+type resource struct {
 	name string
 	may  []string // possible states; several if the last outcome is unknown
 }
@@ -47,11 +47,11 @@ type thing struct {
 const absent = "absent"
 
 // errRejected marks a change that was definitely not applied.
-var errRefused = errors.New("refused")
+var errRejected = errors.New("refused")
 
 func startAdmins(front *node, random *rand.Rand) *admins {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &admins{front: front, cancel: cancel, things: map[string]*thing{}, ids: map[int64]bool{}, acked: map[string]int64{}, unknown: map[string]int64{}, refused: map[string]int64{}}
+	a := &admins{front: front, cancel: cancel, things: map[string]*resource{}, ids: map[int64]bool{}, acked: map[string]int64{}, unknown: map[string]int64{}, refused: map[string]int64{}}
 	for worker := range 4 {
 		r := rand.New(rand.NewPCG(random.Uint64(), random.Uint64()))
 		a.wg.Go(func() { a.topics(ctx, worker, r) })
@@ -76,7 +76,7 @@ func (a *admins) client() *kgo.Client {
 }
 
 // change moves a resource to a new state. It blocks while the workload is paused.
-func (a *admins) change(ctx context.Context, kind string, t *thing, to string, do func(ctx context.Context) error) {
+func (a *admins) change(ctx context.Context, kind string, t *resource, to string, do func(ctx context.Context) error) {
 	a.gate.RLock()
 	defer a.gate.RUnlock()
 	if ctx.Err() != nil {
@@ -96,7 +96,7 @@ func (a *admins) change(ctx context.Context, kind string, t *thing, to string, d
 	case err == nil:
 		t.may = []string{to}
 		a.acked[kind]++
-	case errors.Is(err, errRefused):
+	case errors.Is(err, errRejected):
 		t.may = []string{was}
 		a.refused[kind]++
 	default:
@@ -108,13 +108,13 @@ func (a *admins) change(ctx context.Context, kind string, t *thing, to string, d
 }
 
 // free reports whether the resource may be changed again.
-func (t *thing) free() bool { return len(t.may) == 1 }
+func (t *resource) free() bool { return len(t.may) == 1 }
 
 // rejectedIf maps the given error codes to errRejected.
-func refusedIf(err error, codes ...*kerr.Error) error {
+func rejectedIf(err error, codes ...*kerr.Error) error {
 	for _, code := range codes {
 		if errors.Is(err, code) {
-			return errRefused
+			return errRejected
 		}
 	}
 	return err
@@ -129,18 +129,18 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 	c := a.client()
 	admin := kadm.NewClient(c)
 	admin.SetTimeoutMillis(4000)
-	var live []*thing
+	var live []*resource
 	made := 0
 	for ctx.Err() == nil {
-		live = slices.DeleteFunc(live, func(t *thing) bool { return !t.free() || t.may[0] == absent })
+		live = slices.DeleteFunc(live, func(t *resource) bool { return !t.free() || t.may[0] == absent })
 		switch {
 		case len(live) == 0 || len(live) < 8 && random.IntN(3) == 0:
-			t := &thing{name: fmt.Sprintf("topic-%d-%d", worker, made), may: []string{absent}}
+			t := &resource{name: fmt.Sprintf("topic-%d-%d", worker, made), may: []string{absent}}
 			made++
 			partitions, retention := 1+random.IntN(3), strconv.Itoa(1_000_000+random.IntN(1_000_000))
 			a.change(ctx, "create", t, topicState(partitions, retention), func(ctx context.Context) error {
 				_, err := admin.CreateTopic(ctx, int32(partitions), 3, map[string]*string{"retention.ms": &retention}, t.name)
-				return refusedIf(err, kerr.InvalidReplicationFactor)
+				return rejectedIf(err, kerr.InvalidReplicationFactor)
 			})
 			live = append(live, t)
 		default:
@@ -163,7 +163,7 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 					if err == nil {
 						err = resp.Error()
 					}
-					return refusedIf(err, kerr.InvalidReplicationFactor)
+					return rejectedIf(err, kerr.InvalidReplicationFactor)
 				})
 			default:
 				other := strconv.Itoa(1_000_000 + random.IntN(1_000_000))
@@ -187,12 +187,12 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 func (a *admins) quotas(ctx context.Context, random *rand.Rand) {
 	c := a.client()
 	admin := kadm.NewClient(c)
-	var users []*thing
+	var users []*resource
 	made := 0
 	for ctx.Err() == nil {
-		users = slices.DeleteFunc(users, func(t *thing) bool { return !t.free() })
+		users = slices.DeleteFunc(users, func(t *resource) bool { return !t.free() })
 		if len(users) < 4 {
-			users = append(users, &thing{name: fmt.Sprintf("user-%d", made), may: []string{absent}})
+			users = append(users, &resource{name: fmt.Sprintf("user-%d", made), may: []string{absent}})
 			made++
 		}
 		t := users[random.IntN(len(users))]

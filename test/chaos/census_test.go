@@ -20,8 +20,8 @@ import (
 
 // audit compares acknowledged and consumed records with the files of every replica, which it decodes with franz-go. It
 // is safe for concurrent use.
-type census struct {
-	ledger *ledger
+type audit struct {
+	history *history
 
 	mu    sync.Mutex
 	views map[topicPartition]*consumed
@@ -56,10 +56,10 @@ const (
 	gapCompacted = "compacted"
 )
 
-func newCensus(l *ledger) *census { return &census{ledger: l, views: map[topicPartition]*consumed{}} }
+func newAudit(l *history) *audit { return &audit{history: l, views: map[topicPartition]*consumed{}} }
 
 // view must be called with mu held.
-func (c *census) view(tp topicPartition) *consumed {
+func (c *audit) view(tp topicPartition) *consumed {
 	if c.views[tp] == nil {
 		c.views[tp] = &consumed{shown: map[int64]identity{}, skipped: map[int64]string{}, next: map[string]int64{}}
 	}
@@ -67,7 +67,7 @@ func (c *census) view(tp topicPartition) *consumed {
 }
 
 // saw records one partition's records from a group member's fetch. They may repeat earlier ones after a rebalance.
-func (c *census) saw(group string, records []*kgo.Record) {
+func (c *audit) saw(group string, records []*kgo.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	tp := topicPartition{records[0].Topic, records[0].Partition}
@@ -75,13 +75,13 @@ func (c *census) saw(group string, records []*kgo.Record) {
 	next := min(v.next[group], records[0].Offset)
 	for _, r := range records {
 		if r.Offset < next {
-			c.ledger.fault("%s: %v: offset %d follows %d", group, tp, r.Offset, next-1)
+			c.history.fault("%s: %v: offset %d follows %d", group, tp, r.Offset, next-1)
 		}
 		for ; next < r.Offset; next++ {
 			v.skipped[next] = group
 		}
 		if before, ok := v.shown[r.Offset]; ok && before != identityOf(r) {
-			c.ledger.fault("%s: %v offset %d: was %v, is %v", group, tp, r.Offset, before, identityOf(r))
+			c.history.fault("%s: %v offset %d: was %v, is %v", group, tp, r.Offset, before, identityOf(r))
 		}
 		v.shown[r.Offset], next = identityOf(r), r.Offset+1
 	}
@@ -89,9 +89,9 @@ func (c *census) saw(group string, records []*kgo.Record) {
 }
 
 // awaitEnd waits until a group has read past all that was acknowledged in the topics.
-func (c *census) awaitEnd(t *testing.T, group string, topics ...string) {
+func (c *audit) awaitEnd(t *testing.T, group string, topics ...string) {
 	t.Helper()
-	records, _, _ := c.ledger.promises()
+	records, _, _ := c.history.snapshot()
 	position := func(tp topicPartition) int64 {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -110,18 +110,18 @@ func (c *census) awaitEnd(t *testing.T, group string, topics ...string) {
 }
 
 // take checks the logs of stopped nodes and reports every violation.
-func (c *census) take(t *testing.T, nodes []*node) {
+func (c *audit) take(t *testing.T, nodes []*node) {
 	t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	records, _, _ := c.ledger.promises()
+	records, _, _ := c.history.snapshot()
 	promised := map[topicPartition]map[int64]string{}
 	for _, r := range records {
 		if promised[r.topicPartition] == nil {
 			promised[r.topicPartition] = map[int64]string{}
 		}
 		if other, ok := promised[r.topicPartition][r.Offset]; ok {
-			c.ledger.fault("%v offset %d was acknowledged for %s and for %s", r.topicPartition, r.Offset, other, r.Key)
+			c.history.fault("%v offset %d was acknowledged for %s and for %s", r.topicPartition, r.Offset, other, r.Key)
 		}
 		promised[r.topicPartition][r.Offset] = r.Key
 	}
@@ -140,12 +140,12 @@ func (c *census) take(t *testing.T, nodes []*node) {
 				why = gapCompacted
 			}
 			if why == "" {
-				c.ledger.fault("%s skipped %v offset %d, where the log has %v", group, tp, offset, logs[0].records[offset])
+				c.history.fault("%s skipped %v offset %d, where the log has %v", group, tp, offset, logs[0].records[offset])
 			}
 			gaps[why]++
 		}
 	}
-	if _, _, wrong := c.ledger.promises(); len(wrong) > 0 {
+	if _, _, wrong := c.history.snapshot(); len(wrong) > 0 {
 		t.Fatalf("the census found %d faults:\n%s", len(wrong), strings.Join(wrong[:min(20, len(wrong))], "\n"))
 	}
 	t.Logf("census: %d acknowledged records in each of %d replicas; offsets that consumers skipped: %v", len(records), len(nodes), gaps)
@@ -156,25 +156,25 @@ func (c *census) take(t *testing.T, nodes []*node) {
 
 // checkReplica compares a log with the acknowledged keys, the consumed records and the other replicas, and adds its
 // records to known.
-func (c *census) checkReplica(name string, tp topicPartition, log replicaLog, promised map[int64]string, known map[int64]identity) {
+func (c *audit) checkReplica(name string, tp topicPartition, log replicaLog, promised map[int64]string, known map[int64]identity) {
 	for offset, key := range promised {
 		if log.records[offset].key != key && !log.compacted(tp, offset, key) {
-			c.ledger.fault("%s offset %d: %s was acknowledged, the log has %v", name, offset, key, log.records[offset])
+			c.history.fault("%s offset %d: %s was acknowledged, the log has %v", name, offset, key, log.records[offset])
 		}
 	}
 	for offset, shown := range c.view(tp).shown {
 		if log.hidden[offset] != "" || log.records[offset] != shown && !log.compacted(tp, offset, shown.key) {
-			c.ledger.fault("%s offset %d: consumers were shown %v, the log has %v %s", name, offset, shown, log.records[offset], log.hidden[offset])
+			c.history.fault("%s offset %d: consumers were shown %v, the log has %v %s", name, offset, shown, log.records[offset], log.hidden[offset])
 		}
 	}
 	for offset, r := range log.records {
 		if other, ok := known[offset]; ok && other != r {
-			c.ledger.fault("%s offset %d: %v here, %v elsewhere", name, offset, r, other)
+			c.history.fault("%s offset %d: %v here, %v elsewhere", name, offset, r, other)
 		}
 		known[offset] = r
 		// Only the transactional producer abandons records. Any other unacknowledged record is a duplicate.
 		if _, ok := promised[offset]; !ok && tp.Topic != transactionalTopic {
-			c.ledger.fault("%s offset %d: %v was not acknowledged there", name, offset, r)
+			c.history.fault("%s offset %d: %v was not acknowledged there", name, offset, r)
 		}
 	}
 }
@@ -186,7 +186,7 @@ func (l replicaLog) compacted(tp topicPartition, offset int64, key string) bool 
 }
 
 // readReplica reads the segments in a directory. The numbers in the keys of each idempotent producer must rise.
-func (c *census) readReplica(t *testing.T, dir string) replicaLog {
+func (c *audit) readReplica(t *testing.T, dir string) replicaLog {
 	t.Helper()
 	log := replicaLog{records: map[int64]identity{}, hidden: map[int64]string{}, latest: map[string]int64{}}
 	open := map[int64][]int64{} // the offsets of each producer's open transaction
@@ -219,13 +219,13 @@ func (c *census) readReplica(t *testing.T, dir string) replicaLog {
 				open[r.ProducerID] = append(open[r.ProducerID], r.Offset)
 			}
 			if !valueFits(id.key, r.Value) {
-				c.ledger.fault("%s offset %d: key %q with a value of another record", dir, r.Offset, id.key)
+				c.history.fault("%s offset %d: key %q with a value of another record", dir, r.Offset, id.key)
 			}
 			if rest, ok := strings.CutPrefix(id.key, idempotentPrefix); ok {
 				producer, digits, _ := strings.Cut(rest, "-")
 				number, err := strconv.Atoi(digits)
 				if err != nil || number < least[producer] {
-					c.ledger.fault("%s offset %d: %s follows number %d of its producer", dir, r.Offset, id.key, least[producer]-1)
+					c.history.fault("%s offset %d: %s follows number %d of its producer", dir, r.Offset, id.key, least[producer]-1)
 				}
 				least[producer] = number + 1
 			}

@@ -93,9 +93,9 @@ func TestAdminUnderFire(t *testing.T) {
 		if round == rounds/2 {
 			c.wipe(random.IntN(3))
 		} else {
-			h := hurts[random.IntN(len(hurts))]
+			h := nodeFaults[random.IntN(len(nodeFaults))]
 			name = h.name
-			c.suffer(h, random)
+			c.inject(h, random)
 		}
 		done[name]++
 		when := fmt.Sprintf("after round %d (%s)", round+1, name)

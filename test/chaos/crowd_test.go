@@ -214,7 +214,7 @@ func TestCrowd(t *testing.T) {
 	if report.Errors > 0 || report.Answers < activeConnections*5 {
 		t.Errorf("the active were harmed: %+v", report)
 	}
-	if busy.p99 > harmed {
+	if busy.p99 > maxBystanderP99 {
 		t.Errorf("a bystander was harmed: %v", busy)
 	}
 }

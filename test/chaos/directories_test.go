@@ -32,7 +32,7 @@ func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
 
 // untilRejected produces until a write fails and returns the error. A missing volume is detected only when a file is
 // opened on it.
-func (f *filler) untilRefused(topic string, partition int32) error {
+func (f *filler) untilRejected(topic string, partition int32) error {
 	f.t.Helper()
 	for range 2000 {
 		if err := f.write(topic, partition, 16<<10); err != nil {
@@ -46,7 +46,7 @@ func (f *filler) untilRefused(topic string, partition int32) error {
 // TestS064_other_directories_survive_a_lost_volume: when one of two log directories is unmounted, its partitions return
 // KAFKA_STORAGE_ERROR and then lose their leader. The others stay available, new partitions avoid the directory, and
 // the CLI reports it offline. A restart does not mistake the empty mount point for the lost directory.
-func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
+func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "replica.high.watermark.checkpoint.interval.ms=100000")
 	stays, goes := filepath.Join(folder(t), "stays"), filepath.Join(disk, "goes")
@@ -61,9 +61,9 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	if dirOf(t, "logs", there, stays, goes) != goes {
 		t.Fatal("both partitions are in one directory")
 	}
-	ledger := newLedger()
-	f := &filler{t: t, n: n, ledger: ledger}
-	lost := &filler{t: t, n: n, ledger: newLedger()}
+	history := newHistory()
+	f := &filler{t: t, n: n, history: history}
+	lost := &filler{t: t, n: n, history: newHistory()}
 	for range 20 {
 		if err := errors.Join(f.write("logs", here, 16<<10), lost.write("logs", there, 16<<10)); err != nil {
 			t.Fatal(err)
@@ -72,7 +72,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
 		t.Fatal(err)
 	}
-	if err := lost.untilRefused("logs", there); !errors.Is(err, kerr.KafkaStorageError) {
+	if err := lost.untilRejected("logs", there); !errors.Is(err, kerr.KafkaStorageError) {
 		t.Fatalf("a write to a volume that has gone: %v\n%s", err, n.log())
 	}
 	serves := func(when string) {
@@ -86,7 +86,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 		if err := lost.write("logs", there, 1<<10); err == nil {
 			t.Fatalf("%s: a write to the lost directory succeeded", when)
 		}
-		checkLog(t, n, ledger, here)
+		checkLog(t, n, history, here)
 	}
 	serves("after the volume went")
 	createTopics(t, n, 2, 1, "later")
@@ -113,7 +113,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 }
 
 // checkLog verifies that a partition contains every acknowledged record.
-func checkLog(t *testing.T, n *node, l *ledger, partition int32) {
+func checkLog(t *testing.T, n *node, l *history, partition int32) {
 	t.Helper()
 	if err := readOnce(n, "logs", partition); err != nil {
 		t.Fatalf("reading what is left: %v\n%s", err, n.log())
@@ -122,7 +122,7 @@ func checkLog(t *testing.T, n *node, l *ledger, partition int32) {
 
 // TestS064_exits_without_a_log_directory: when the last log directory is lost, the process exits with an error that
 // names it.
-func TestS064_the_last_log_directory_goes(t *testing.T) {
+func TestS064_exits_without_a_log_directory(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")
 	goes := filepath.Join(disk, "goes")
@@ -130,14 +130,14 @@ func TestS064_the_last_log_directory_goes(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 1, 1, "logs")
-	f := &filler{t: t, n: n, ledger: newLedger()}
+	f := &filler{t: t, n: n, history: newHistory()}
 	if err := f.write("logs", 0, 16<<10); err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
 		t.Fatal(err)
 	}
-	_ = f.untilRefused("logs", 0)
+	_ = f.untilRejected("logs", 0)
 	select {
 	case <-n.exited():
 	case <-time.After(20 * time.Second):
@@ -158,7 +158,7 @@ func TestTheMetadataDirectoryGoes(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 1, 1, "logs")
-	f := &filler{t: t, n: n, ledger: newLedger()}
+	f := &filler{t: t, n: n, history: newHistory()}
 	for range 10 {
 		if err := f.write("logs", 0, 16<<10); err != nil {
 			t.Fatal(err)

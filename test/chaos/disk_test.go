@@ -64,11 +64,11 @@ func fill(t *testing.T, dir string) string {
 
 // filler writes records with one connection and remembers what was acknowledged.
 type filler struct {
-	t      *testing.T
-	n      *node
-	ledger *ledger
-	conn   *probe.Conn
-	next   int
+	t       *testing.T
+	n       *node
+	history *history
+	conn    *probe.Conn
+	next    int
 }
 
 func (f *filler) write(topic string, partition int32, size int) error {
@@ -89,7 +89,7 @@ func (f *filler) write(topic string, partition int32, size int) error {
 		offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
 	}
 	if err == nil {
-		f.ledger.acknowledged(acked{topicPartition{topic, partition}, offset, key})
+		f.history.acknowledged(acked{topicPartition{topic, partition}, offset, key})
 	}
 	return err
 }
@@ -129,10 +129,10 @@ func TestFullDisk(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 2, 1, "logs", "ballast")
-	ledger := newLedger()
-	judge := newJudge(t, n, ledger, "logs")
-	f := &filler{t: t, n: n, ledger: ledger}
-	other := &filler{t: t, n: n, ledger: newLedger()}
+	history := newHistory()
+	checker := newChecker(t, n, history, "logs")
+	f := &filler{t: t, n: n, history: history}
+	other := &filler{t: t, n: n, history: newHistory()}
 	for i := range 128 {
 		if err := other.write("ballast", int32(i%2), 100<<10); err != nil {
 			t.Fatal(err)
@@ -152,7 +152,7 @@ func TestFullDisk(t *testing.T) {
 	full(f.untilFull("logs", 48<<10, 3000))
 	time.Sleep(time.Second) // checkpoints come due on the full disk
 	n.mustRun()
-	judge.judge("on a full disk", true)
+	checker.check("on a full disk", true)
 
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
@@ -161,7 +161,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatalf("deleting a topic on a full disk: %v\n%s", err, n.log())
 	}
 	f.untilWritable("after a topic was deleted", "logs")
-	judge.judge("after a topic was deleted", true)
+	checker.check("after a topic was deleted", true)
 
 	name := fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
@@ -172,7 +172,7 @@ func TestFullDisk(t *testing.T) {
 	f.conn = nil
 	n.start()
 	f.untilWritable("killed on a full disk, started with space", "logs")
-	judge.judge("killed on a full disk, started with space", true)
+	checker.check("killed on a full disk, started with space", true)
 
 	name = fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
@@ -183,8 +183,8 @@ func TestFullDisk(t *testing.T) {
 	f.conn = nil
 	n.start()
 	f.untilWritable("stopped on a full disk, started with space", "logs")
-	judge.judge("stopped on a full disk, started with space", true)
-	t.Logf("%d records acknowledged around a disk that was full three times", len(ledger.records))
+	checker.check("stopped on a full disk, started with space", true)
+	t.Logf("%d records acknowledged around a disk that was full three times", len(history.records))
 }
 
 // TestFullDiskUnderClients: no acknowledged record is lost or duplicated while the disk is repeatedly filled and freed
@@ -198,9 +198,9 @@ func TestFullDiskUnderClients(t *testing.T) {
 	n.mustAck("probe", "probe-start")
 	topics := []string{"orders", "clicks", "sensors"}
 	createTopics(t, n, 4, 1, topics...)
-	random, ledger := source(t), newLedger()
-	judge := newJudge(t, n, ledger, topics...)
-	load := startLoad(n, ledger, topics)
+	random, history := source(t), newHistory()
+	checker := newChecker(t, n, history, topics...)
+	load := startLoad(n, history, topics)
 	t.Cleanup(load.cancel)
 	for range 4 {
 		time.Sleep(time.Duration(500+random.IntN(500)) * time.Millisecond)
@@ -227,10 +227,10 @@ func TestFullDiskUnderClients(t *testing.T) {
 		}
 	}
 	load.cancel()
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	n.kill()
 	n.start()
 	n.mustAck("probe", "probe-end")
-	judge.judge("after a kill", true)
+	checker.check("after a kill", true)
 	t.Logf("%d records acknowledged", load.writes.Load())
 }

@@ -1,4 +1,4 @@
-// Package chaos holds tests that hurt real processes: kill -9 at named failpoints under load, a full disk, data
-// directories that are not ours, requests made to exhaust memory. They stand behind the build tag chaos and need
-// root; run.sh runs them.
+// Package chaos injects faults into real processes: kill -9 at failpoints under load, network partitions, full disks,
+// invalid data directories and memory-exhausting requests. The tests need root and the build tag chaos. See README.md
+// and run.sh.
 package chaos

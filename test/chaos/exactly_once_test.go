@@ -62,7 +62,7 @@ func TestExactlyOnce(t *testing.T) {
 			}
 		}
 	})
-	c.underFire(random, fireTime(t, 50*time.Second), hurts, append(topics, "__consumer_offsets", "__transaction_state"), func(string) { out.letResume() })
+	c.runFaults(random, faultDuration(t, 50*time.Second), nodeFaults, append(topics, "__consumer_offsets", "__transaction_state"), func(string) { out.letResume() })
 	stopLoad()
 	t.Logf("markers read under fire: commits %v, aborts %v", out.commits, out.aborts)
 	out.await("after the last fault", func() error { return out.equals(in.lines) })

@@ -22,7 +22,7 @@ import (
 
 // maxBystanderP99 bounds a well-behaved client's p99 produce-to-consume latency. It is generous because the client
 // shares CPUs with the attack.
-const harmed = 3 * time.Second
+const maxBystanderP99 = 3 * time.Second
 
 // An attack is an operation that many clients repeat concurrently.
 type attack struct {
@@ -77,7 +77,7 @@ func TestFloods(t *testing.T) {
 			if peak-before > a.most {
 				t.Errorf("%d MB above before, want at most %d", (peak-before)>>20, a.most>>20)
 			}
-			if served.p99 > harmed {
+			if served.p99 > maxBystanderP99 {
 				t.Errorf("a bystander was harmed: %v\n%s", served, n.log())
 			}
 		})
@@ -108,7 +108,7 @@ func (n *node) fill(topic string, count, size int) {
 }
 
 // request sends req on a new connection and returns the response.
-func (n *node) ask(req kmsg.Request) (kmsg.Response, error) {
+func (n *node) request(req kmsg.Request) (kmsg.Response, error) {
 	c, err := probe.Dial(n.addr(), 10*time.Second)
 	if err != nil {
 		return nil, err
@@ -146,7 +146,7 @@ func floodSession(n *node, turn int64) error {
 		}
 		req.Topics = append(req.Topics, topic)
 	}
-	_, err := n.ask(req)
+	_, err := n.request(req)
 	return err
 }
 
@@ -187,6 +187,6 @@ func floodTopics(n *node, turn int64) error {
 	for i := range 10 {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: kmsg.StringPtr(fmt.Sprintf("made-%d-%d", turn, i))})
 	}
-	_, err := n.ask(req)
+	_, err := n.request(req)
 	return err
 }

@@ -15,13 +15,13 @@ import (
 )
 
 // fault is a failure that lasts until heal. It receives the nodes in random order.
-type hurt struct {
+type fault struct {
 	name string
 	do   func(c *cluster, order []int)
 }
 
 // nodeFaults are the process and network faults.
-var hurts = []hurt{
+var nodeFaults = []fault{
 	{"kill one", func(c *cluster, order []int) { c.crash(order[0]) }},
 	{"kill two", func(c *cluster, order []int) { c.crash(order[:2]...) }},
 	{"kill all", func(c *cluster, order []int) { c.crash(order...) }},
@@ -40,23 +40,23 @@ var hurts = []hurt{
 		c.network.filter(order[0]+1, order[1]+1, "tcp dport 9092-9093 reject with tcp reset")
 	}},
 	{"cut clients from one", func(c *cluster, order []int) { c.network.sever(0, order[0]+1) }},
-	{"lose the answers of one", func(c *cluster, order []int) { c.loseAnswers(order[0]) }},
+	{"lose the answers of one", func(c *cluster, order []int) { c.dropResponses(order[0]) }},
 }
 
-var diskHurts = []hurt{
+var diskFaults = []fault{
 	{"fill one disk", func(c *cluster, order []int) { c.fillDisk(order[0]) }},
 	{"fill two disks", func(c *cluster, order []int) { c.fillDisk(order[0]); c.fillDisk(order[1]) }},
 }
 
 // inject applies a fault and waits, half of the time for longer than a broker session.
-func (c *cluster) suffer(h hurt, random *rand.Rand) {
+func (c *cluster) inject(h fault, random *rand.Rand) {
 	h.do(c, random.Perm(len(c.nodes)))
 	<-time.After(time.Duration(200+random.IntN(6000)) * time.Millisecond)
 }
 
 // runFaults injects the faults in random order, one per round and two overlapping in every third round. After each
 // round it heals the cluster, waits until the topics are in sync, and calls check.
-func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hurt, topics []string, check func(when string)) {
+func (c *cluster) runFaults(random *rand.Rand, length time.Duration, faults []fault, topics []string, check func(when string)) {
 	c.t.Helper()
 	var deck []int
 	done := map[string]int{}
@@ -72,7 +72,7 @@ func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hu
 			h := faults[deck[0]]
 			deck, names = deck[1:], append(names, h.name)
 			done[h.name]++
-			c.suffer(h, random)
+			c.inject(h, random)
 		}
 		when := fmt.Sprintf("after round %d %q", round, names)
 		c.heal()
@@ -85,7 +85,7 @@ func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hu
 }
 
 // faultDuration returns the duration in FIRE, or usual if it is unset.
-func fireTime(t *testing.T, usual time.Duration) time.Duration {
+func faultDuration(t *testing.T, usual time.Duration) time.Duration {
 	v := os.Getenv("FIRE")
 	if v == "" {
 		return usual
@@ -139,9 +139,9 @@ func (c *cluster) cutFrom(i int, others ...int) {
 	}
 }
 
-// loseAnswers drops a node's responses to clients, and resets those connections after heal: the clients must retry
+// dropResponses drops a node's responses to clients, and resets those connections after heal: the clients must retry
 // requests that the node has executed.
-func (c *cluster) loseAnswers(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
+func (c *cluster) dropResponses(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
 
 // fillDisk uses up a node's disk space, shrinking the disk first to save time.
 func (c *cluster) fillDisk(i int) {

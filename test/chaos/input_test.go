@@ -50,14 +50,14 @@ func TestMemoryUnderBadInput(t *testing.T) {
 		conns int
 		send  func(i int) error
 	}{
-		{"headers that claim 2 GiB", 50, func(i int) error { return n.spit(hugeFrame()) }},
-		{"2 GiB claimed, a MB sent", 50, func(i int) error { return n.spit(cut) }},
-		{"40 bytes that claim 2^31 items", 50, func(i int) error { return n.spit(hugeCounts(i)...) }},
-		{"20 MB Metadata", 4, func(i int) error { return n.spit(topics) }},
-		{"20 MB OffsetCommit", 4, func(i int) error { return n.spit(offsets) }},
-		{"1 MB Metadata", 50, func(i int) error { return n.spit(fewerTopics) }},
-		{"200 KB OffsetCommit", 100, func(i int) error { return n.spit(fewerOffsets) }},
-		{"half a 20 MB Produce, held open", 50, func(i int) error { return n.spit(half) }},
+		{"headers that claim 2 GiB", 50, func(i int) error { return n.sendRaw(hugeFrame()) }},
+		{"2 GiB claimed, a MB sent", 50, func(i int) error { return n.sendRaw(cut) }},
+		{"40 bytes that claim 2^31 items", 50, func(i int) error { return n.sendRaw(hugeCounts(i)...) }},
+		{"20 MB Metadata", 4, func(i int) error { return n.sendRaw(topics) }},
+		{"20 MB OffsetCommit", 4, func(i int) error { return n.sendRaw(offsets) }},
+		{"1 MB Metadata", 50, func(i int) error { return n.sendRaw(fewerTopics) }},
+		{"200 KB OffsetCommit", 100, func(i int) error { return n.sendRaw(fewerOffsets) }},
+		{"half a 20 MB Produce, held open", 50, func(i int) error { return n.sendRaw(half) }},
 	}
 	for _, attack := range attacks {
 		// A new process, because the previous attack's requests are still queued after their clients have left.
@@ -98,7 +98,7 @@ func TestMemoryUnderBadInput(t *testing.T) {
 }
 
 // sendRaw sends frames on a new connection and waits briefly for a response or EOF.
-func (n *node) spit(frames ...[]byte) error {
+func (n *node) sendRaw(frames ...[]byte) error {
 	conn, err := net.Dial("tcp", n.addr())
 	if err != nil {
 		return err

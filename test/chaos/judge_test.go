@@ -18,13 +18,13 @@ import (
 
 // checker compares a history with the broker's state. Each check reads the new records and rereads the tail that a
 // crash could have damaged.
-type judge struct {
-	t      *testing.T
-	node   *node
-	ledger *ledger
-	topics []string
-	logs   map[topicPartition]*seenLog
-	epochs map[topicPartition]int32
+type checker struct {
+	t       *testing.T
+	node    *node
+	history *history
+	topics  []string
+	logs    map[topicPartition]*seenLog
+	epochs  map[topicPartition]int32
 	// generations holds the last stable generation of each single-member group.
 	generations   map[string]string
 	carried, lost int // generations that did and did not survive a restart
@@ -43,16 +43,16 @@ type seenLog struct {
 // overlap is how many offsets before the last known end are read again after a crash.
 const overlap = 500
 
-func newJudge(t *testing.T, n *node, l *ledger, topics ...string) *judge {
-	return &judge{t: t, node: n, ledger: l, topics: topics, logs: map[topicPartition]*seenLog{}, epochs: map[topicPartition]int32{}, generations: map[string]string{}}
+func newChecker(t *testing.T, n *node, l *history, topics ...string) *checker {
+	return &checker{t: t, node: n, history: l, topics: topics, logs: map[topicPartition]*seenLog{}, epochs: map[topicPartition]int32{}, generations: map[string]string{}}
 }
 
 // check verifies the history. If whole is set, it rereads all logs from the start.
-func (j *judge) judge(when string, whole bool) {
+func (j *checker) check(when string, whole bool) {
 	j.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
-	records, commits, faults := j.ledger.promises()
+	records, commits, faults := j.history.snapshot()
 	var wrong []string
 	wrong = append(wrong, faults...)
 	c := j.node.client(kgo.RequestRetries(1000)) // elections may continue after a fault ends
@@ -77,7 +77,7 @@ func (j *judge) judge(when string, whole bool) {
 }
 
 // leaderEpochs checks that leader epochs never decrease.
-func (j *judge) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong []string) {
+func (j *checker) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong []string) {
 	m, err := admin.Metadata(ctx, j.topics...)
 	if err != nil {
 		return []string{"metadata: " + err.Error()}
@@ -93,7 +93,7 @@ func (j *judge) leaderEpochs(ctx context.Context, admin *kadm.Client) (wrong []s
 }
 
 // read fetches each partition up to its current end.
-func (j *judge) read(ctx context.Context, admin *kadm.Client, whole bool) (wrong []string) {
+func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wrong []string) {
 	starts, err := listed(ctx, j.topics, admin.ListStartOffsets)
 	if err != nil {
 		return []string{"log start offsets: " + err.Error()}
@@ -213,7 +213,7 @@ func (s *seenLog) add(r *kgo.Record) (wrong []string) {
 }
 
 // acknowledged checks that every acknowledged record is at the offset in its response.
-func (j *judge) acknowledged(records []acked) (wrong []string) {
+func (j *checker) acknowledged(records []acked) (wrong []string) {
 	for _, r := range records {
 		seen := j.logs[r.topicPartition]
 		switch {
@@ -236,7 +236,7 @@ func (j *judge) acknowledged(records []acked) (wrong []string) {
 }
 
 // offsets checks that no committed offset is behind an acknowledged commit, and that each kept its leader epoch.
-func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit) (wrong []string) {
+func (j *checker) offsets(ctx context.Context, admin *kadm.Client, commits map[string]map[topicPartition]commit) (wrong []string) {
 	for group, promised := range commits {
 		stored, err := listed(ctx, nil, func(ctx context.Context, _ ...string) (kadm.OffsetResponses, error) {
 			return admin.FetchOffsets(ctx, group)
@@ -250,7 +250,7 @@ func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[str
 			switch {
 			case !ok || got.Err != nil:
 				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now there is nothing (%v)", group, tp.Topic, tp.Partition, want.Offset, got.Err))
-			case got.At < want.Offset && j.ledger.mayComeLate(groupOffset{group, tp, got.At}):
+			case got.At < want.Offset && j.history.mayComeLate(groupOffset{group, tp, got.At}):
 			case got.At < want.Offset:
 				wrong = append(wrong, fmt.Sprintf("%s: %s-%d: committed %d, now it is %d", group, tp.Topic, tp.Partition, want.Offset, got.At))
 			case got.At == want.Offset && got.LeaderEpoch != want.Epoch, got.LeaderEpoch < want.Epoch:
@@ -262,7 +262,7 @@ func (j *judge) offsets(ctx context.Context, admin *kadm.Client, commits map[str
 }
 
 // membership counts the groups that survived a restart without a rebalance.
-func (j *judge) membership(ctx context.Context, admin *kadm.Client) {
+func (j *checker) membership(ctx context.Context, admin *kadm.Client) {
 	for i := 1; i < 4; i++ {
 		group := fmt.Sprintf("group-%d", i)
 		described, err := admin.DescribeGroups(ctx, group)

@@ -80,7 +80,7 @@ func TestE073_kills_with_flush(t *testing.T) {
 // killLoop repeatedly kills a node under load, at the planned failpoints and otherwise at random. At least atPoint
 // failpoints must fire.
 func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, planned []string, settings ...string) {
-	random, ledger := source(t), newLedger()
+	random, history := source(t), newHistory()
 	n := newNode(t, append([]string{
 		"offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
 		"replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1",
@@ -88,17 +88,17 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	}, settings...)...)
 	t.Cleanup(func() {
 		if t.Failed() {
-			ledger.keep(filepath.Join(n.dir, "history.json"))
+			history.keep(filepath.Join(n.dir, "history.json"))
 		}
 	})
 	n.start()
 	n.mustAck("probe", "probe-start")
 	topics := []string{"orders", "clicks", "sensors"}
 	createTopics(t, n, 4, 1, topics...)
-	judge := newJudge(t, n, ledger, append([]string{"probe"}, topics...)...)
+	checker := newChecker(t, n, history, append([]string{"probe"}, topics...)...)
 	profiles := newProfiles(t, n)
-	judge.also = profiles.wrong
-	load := startLoad(n, ledger, topics)
+	checker.also = profiles.wrong
+	load := startLoad(n, history, topics)
 	load.goes(func() { profiles.write(load) })
 	t.Cleanup(load.cancel)
 
@@ -116,8 +116,8 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 		key := fmt.Sprintf("probe-%d", i)
 		at, offset := n.mustAck("probe", key)
 		k.Restart = at.Sub(began)
-		ledger.acknowledged(acked{topicPartition{"probe", 0}, offset, key})
-		judge.judge(fmt.Sprintf("before kill %d", i+1), false)
+		history.acknowledged(acked{topicPartition{"probe", 0}, offset, key})
+		checker.check(fmt.Sprintf("before kill %d", i+1), false)
 
 		time.Sleep(time.Duration(300+random.IntN(900)) * time.Millisecond)
 		n.mustRun()
@@ -135,22 +135,22 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 			}
 		}
 		n.kill()
-		ledger.mu.Lock()
-		ledger.kills = append(ledger.kills, k)
-		ledger.mu.Unlock()
+		history.mu.Lock()
+		history.kills = append(history.kills, k)
+		history.mu.Unlock()
 		if i%5 == 4 {
 			dieWhileStarting(t, n, points[random.IntN(len(points))], 1+random.IntN(4))
 		}
 	}
 	n.start()
 	n.mustAck("probe", "probe-end")
-	judge.judge("while the load goes on", false)
+	checker.check("while the load goes on", false)
 	load.cancel()
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	n.stop()
 	n.start()
 	n.mustAck("probe", "probe-clean")
-	judge.judge("after a clean stop", true)
+	checker.check("after a clean stop", true)
 	if gone := profiles.taken(); gone == 0 {
 		t.Error("the cleaner took nothing out of the compacted topic")
 	} else {
@@ -158,11 +158,11 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	}
 	n.stop()
 	verify(t, n)
-	t.Logf("members carried on over a restart %d times, had to join again %d times", judge.carried, judge.lost)
-	if judge.lost > judge.carried/4 {
+	t.Logf("members carried on over a restart %d times, had to join again %d times", checker.carried, checker.lost)
+	if checker.lost > checker.carried/4 {
 		t.Errorf("members had to join again too often")
 	}
-	report(t, ledger, load, atPoint, medianRestart)
+	report(t, history, load, atPoint, medianRestart)
 }
 
 // dieWhileStarting adds an uncounted kill during startup, if startup reaches the failpoint.
@@ -174,7 +174,7 @@ func dieWhileStarting(t *testing.T, n *node, point string, hit int) {
 	n.kill()
 }
 
-func report(t *testing.T, l *ledger, o *load, atPoint int, medianRestart time.Duration) {
+func report(t *testing.T, l *history, o *load, atPoint int, medianRestart time.Duration) {
 	histogram := map[string]int{}
 	var times []time.Duration
 	var fired, missed []string
@@ -205,7 +205,7 @@ func report(t *testing.T, l *ledger, o *load, atPoint int, medianRestart time.Du
 	if len(fired) < atPoint {
 		t.Errorf("%d kills were at a failpoint, want %d", len(fired), atPoint)
 	}
-	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= medianRestart || worst >= slowRestart) && !othersWork() {
+	if median, worst := times[len(times)/2], times[len(times)-1]; (median >= medianRestart || worst >= slowRestart) && !machineBusy() {
 		t.Errorf("restarts took %v, the worst %v, to the first acknowledged write, want under %v and %v", median, worst, medianRestart, slowRestart)
 	}
 	if len(l.commits) != 4 {
@@ -215,7 +215,7 @@ func report(t *testing.T, l *ledger, o *load, atPoint int, medianRestart time.Du
 
 // machineBusy reports whether other load makes restart times meaningless. This test alone keeps the load average below
 // 3 per CPU.
-func othersWork() bool {
+func machineBusy() bool {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
 		return false

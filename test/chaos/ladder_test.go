@@ -90,7 +90,7 @@ func (r *reader) end(t *testing.T, n *node) {
 }
 
 // diskSpaceOf returns a directory's disk space level and growing topics from the CLI.
-func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) {
+func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []string) {
 	t.Helper()
 	out, err := exec.Command(stele, "cluster", "describe", "-o", "json", "-b", n.addr()).Output()
 	if err != nil {
@@ -128,7 +128,7 @@ func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) 
 // KAFKA_STORAGE_ERROR while reads, deletes, offset commits and the other directory keep working. The CLI names the
 // growing topic. Writes resume after space is freed in each of three ways, with no loss or duplicates. The node also
 // starts on a completely full disk.
-func TestE072_disk_ladder(t *testing.T) {
+func TestE072_disk_space_policy(t *testing.T) {
 	disk := smallDisk(t, 64)
 	const reserve = 4 << 20
 	n := newNode(t, "offsets.topic.num.partitions=2", "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000",
@@ -152,9 +152,9 @@ func TestE072_disk_ladder(t *testing.T) {
 		return -1
 	}
 	logs, elsewhere := at("logs", full), at("logs", roomy)
-	ledger := newLedger()
-	judge := newJudge(t, n, ledger, "logs")
-	f := &filler{t: t, n: n, ledger: ledger}
+	history := newHistory()
+	checker := newChecker(t, n, history, "logs")
+	f := &filler{t: t, n: n, history: history}
 	for p := range int32(2) {
 		if err := f.write("logs", p, 1<<10); err != nil {
 			t.Fatal(err)
@@ -174,7 +174,7 @@ func TestE072_disk_ladder(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		b := &filler{t: t, n: n, ledger: ledger, next: 500000}
+		b := &filler{t: t, n: n, history: history, next: 500000}
 		for {
 			select {
 			case <-stop:
@@ -188,7 +188,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 		}
 	}()
-	other := &filler{t: t, n: n, ledger: newLedger()}
+	other := &filler{t: t, n: n, history: newHistory()}
 	var external string
 	for round, kind := range []string{"a topic is deleted", "records are deleted", "another process's file is removed"} {
 		var err error
@@ -217,7 +217,7 @@ func TestE072_disk_ladder(t *testing.T) {
 		if err := admin.CommitAllOffsets(ctx, fmt.Sprintf("group-on-full-%d", round), commitOf("logs", logs, int64(round))); err != nil {
 			t.Fatalf("round %d: a commit on a full disk: %v\n%s", round, err, n.log())
 		}
-		level, growing := roomOf(t, n, full)
+		level, growing := diskSpaceOf(t, n, full)
 		if level != "reserve" {
 			t.Errorf("round %d: the directory's room is %q, growing %v", round, level, growing)
 		}
@@ -227,7 +227,7 @@ func TestE072_disk_ladder(t *testing.T) {
 		if _, err := admin.CreateTopics(ctx, 1, 1, nil, fmt.Sprintf("new-%d", round)); err != nil {
 			t.Errorf("round %d: a topic's creation: %v", round, err)
 		}
-		judge.judge("round "+fmt.Sprint(round)+", full", true)
+		checker.check("round "+fmt.Sprint(round)+", full", true)
 		switch round {
 		case 0:
 			if _, err := admin.DeleteTopic(ctx, "ballast"); err != nil {
@@ -259,9 +259,9 @@ func TestE072_disk_ladder(t *testing.T) {
 	}
 	close(stop)
 	<-done
-	judge.judge("after three rounds", true)
+	checker.check("after three rounds", true)
 	reads.end(t, n)
-	t.Logf("%d reads; %d of %d writes in the background were refused; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(ledger.records))
+	t.Logf("%d reads; %d of %d writes in the background were refused; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(history.records))
 
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(full, ".stele-reserve")); err == nil {
@@ -283,12 +283,12 @@ func TestE072_disk_ladder(t *testing.T) {
 	if err := f.write("logs", elsewhere, 2<<10); err != nil {
 		t.Fatalf("a write to the other directory after a start on a full disk: %v\n%s", err, n.log())
 	}
-	judge.judge("started on a full disk", true)
+	checker.check("started on a full disk", true)
 	if err := os.Remove(external); err != nil {
 		t.Fatal(err)
 	}
 	f.untilWritable("started on a full disk, then freed", "logs")
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	if said, err := os.ReadFile(n.logFile()); err != nil || !strings.Contains(string(said), "log directory is full") {
 		t.Errorf("the log does not say that the directory is full: %v\n%s", err, n.log())
 	}
@@ -318,12 +318,12 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 	}
 	fast := write(500 * time.Millisecond)
 	for range 40 {
-		if level, _ := roomOf(t, n, n.data); level == "soft limit" {
+		if level, _ := diskSpaceOf(t, n, n.data); level == "soft limit" {
 			break
 		}
 		write(100 * time.Millisecond)
 	}
-	if level, _ := roomOf(t, n, n.data); level != "soft limit" {
+	if level, _ := diskSpaceOf(t, n, n.data); level != "soft limit" {
 		t.Fatalf("the directory's room is %q\n%s", level, n.log())
 	}
 	slow := write(6 * time.Second)
@@ -336,7 +336,7 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(200 * time.Millisecond) {
-		level, _ := roomOf(t, n, n.data)
+		level, _ := diskSpaceOf(t, n, n.data)
 		if level == "plenty" || level == "filling" {
 			break
 		}

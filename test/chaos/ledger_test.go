@@ -39,7 +39,7 @@ type groupOffset struct {
 }
 
 // history holds all acknowledged writes and commits. It is safe for concurrent use.
-type ledger struct {
+type history struct {
 	mu      sync.Mutex
 	records []acked
 	commits map[string]map[topicPartition]commit
@@ -50,30 +50,30 @@ type ledger struct {
 	late map[groupOffset]bool
 }
 
-func newLedger() *ledger {
-	return &ledger{commits: map[string]map[topicPartition]commit{}, late: map[groupOffset]bool{}}
+func newHistory() *history {
+	return &history{commits: map[string]map[topicPartition]commit{}, late: map[groupOffset]bool{}}
 }
 
-func (l *ledger) acknowledged(r acked) {
+func (l *history) acknowledged(r acked) {
 	l.mu.Lock()
 	l.records = append(l.records, r)
 	l.mu.Unlock()
 }
 
 // committing records a commit that the network may delay.
-func (l *ledger) committing(at groupOffset) {
+func (l *history) committing(at groupOffset) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.late[at] = true
 }
 
-func (l *ledger) mayComeLate(at groupOffset) bool {
+func (l *history) mayComeLate(at groupOffset) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.late[at]
 }
 
-func (l *ledger) committed(group string, tp topicPartition, c commit) {
+func (l *history) committed(group string, tp topicPartition, c commit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.commits[group] == nil {
@@ -85,14 +85,14 @@ func (l *ledger) committed(group string, tp topicPartition, c commit) {
 	}
 }
 
-func (l *ledger) fault(format string, args ...any) {
+func (l *history) fault(format string, args ...any) {
 	l.mu.Lock()
 	l.faults = append(l.faults, fmt.Sprintf(format, args...))
 	l.mu.Unlock()
 }
 
 // snapshot returns a copy of the history.
-func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []string) {
+func (l *history) snapshot() ([]acked, map[string]map[topicPartition]commit, []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	commits := map[string]map[topicPartition]commit{}
@@ -103,7 +103,7 @@ func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []st
 }
 
 // keep saves the history for debugging.
-func (l *ledger) keep(path string) {
+func (l *history) keep(path string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	commits := map[string]map[string]commit{}

@@ -25,26 +25,26 @@ const bufferedRecords = 400
 
 // load is the client workload that runs during faults.
 type load struct {
-	ledger  *ledger
+	history *history
 	wg      sync.WaitGroup
 	cancel  context.CancelFunc
 	stopped context.Context
 	writes  atomic.Int64
 	reads   atomic.Int64
 	pace    time.Duration // between two bursts of a producer
-	census  *census       // tracks consumed records; nil for a single node
+	audit   *audit        // tracks consumed records; nil for a single node
 }
 
 // startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and go.
-func startLoad(n *node, l *ledger, topics []string) *load {
+func startLoad(n *node, l *history, topics []string) *load {
 	o := newLoad(l, 20*time.Millisecond)
 	o.startProducers(n, 4, topics)
 	o.startGroups(n, topics)
 	return o
 }
 
-func newLoad(l *ledger, pace time.Duration) *load {
-	o := &load{ledger: l, pace: pace}
+func newLoad(l *history, pace time.Duration) *load {
+	o := &load{history: l, pace: pace}
 	var stop context.CancelFunc
 	o.stopped, stop = context.WithCancel(context.Background())
 	o.cancel = func() {
@@ -129,9 +129,9 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 				switch {
 				case err == nil:
 					o.writes.Add(1)
-					o.ledger.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, string(r.Key)})
+					o.history.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, string(r.Key)})
 				case !errors.Is(err, kgo.ErrClientClosed):
-					o.ledger.fault("producer %s: record %s to %s-%d: %v", prefix, r.Key, r.Topic, r.Partition, err)
+					o.history.fault("producer %s: record %s to %s-%d: %v", prefix, r.Key, r.Topic, r.Partition, err)
 				}
 			})
 		}
@@ -140,7 +140,7 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 			flush, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 			defer cancel()
 			if err := c.Flush(flush); err != nil {
-				o.ledger.fault("producer %s: the last records were not answered: %v", prefix, err)
+				o.history.fault("producer %s: the last records were not answered: %v", prefix, err)
 			}
 			return
 		case <-tick.C:
@@ -160,7 +160,7 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			if p.Err != nil {
 				if !errors.Is(p.Err, context.Canceled) {
 					if loss := (*kgo.ErrDataLoss)(nil); errors.As(p.Err, &loss) {
-						o.ledger.fault("%s: %v", group, p.Err)
+						o.history.fault("%s: %v", group, p.Err)
 					}
 				}
 				return
@@ -168,16 +168,16 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			for _, r := range p.Records {
 				o.reads.Add(1)
 				if !valueFits(string(r.Key), r.Value) {
-					o.ledger.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic, p.Partition, r.Offset, r.Key)
+					o.history.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic, p.Partition, r.Offset, r.Key)
 				}
 				if positions[p.Topic] == nil {
 					positions[p.Topic] = map[int32]kgo.EpochOffset{}
 				}
 				positions[p.Topic][p.Partition] = kgo.EpochOffset{Epoch: r.LeaderEpoch, Offset: r.Offset + 1}
 			}
-			if o.census != nil && len(p.Records) > 0 {
-				o.census.saw(group, p.Records)
-				o.ledger.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
+			if o.audit != nil && len(p.Records) > 0 {
+				o.audit.saw(group, p.Records)
+				o.history.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
 			}
 		})
 		if len(positions) == 0 {
@@ -193,7 +193,7 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 				for _, p := range t.Partitions {
 					if p.ErrorCode == 0 {
 						at := positions[t.Topic][p.Partition]
-						o.ledger.committed(group, topicPartition{t.Topic, p.Partition}, commit{at.Offset, at.Epoch})
+						o.history.committed(group, topicPartition{t.Topic, p.Partition}, commit{at.Offset, at.Epoch})
 					}
 				}
 			}

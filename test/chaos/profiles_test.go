@@ -69,7 +69,7 @@ func (p *profiles) write(o *load) {
 			counter++
 			c.Produce(context.Background(), r, func(r *kgo.Record, err error) {
 				if err != nil {
-					o.ledger.fault("%s: %s: %v", profilesTopic, r.Key, err)
+					o.history.fault("%s: %s: %v", profilesTopic, r.Key, err)
 					return
 				}
 				p.acknowledged(r)
@@ -80,7 +80,7 @@ func (p *profiles) write(o *load) {
 			flush, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 			defer cancel()
 			if err := c.Flush(flush); err != nil {
-				o.ledger.fault("%s: the last records were not answered: %v", profilesTopic, err)
+				o.history.fault("%s: the last records were not answered: %v", profilesTopic, err)
 			}
 			return
 		case <-tick.C:

@@ -24,12 +24,12 @@ const (
 // order in any replica, no leader epoch and no committed offset falls, and every offset that a consumer skipped is a control
 // batch, an aborted or a compacted record.
 func TestReplicationUnderFire(t *testing.T) {
-	random, ledger := source(t), newLedger()
+	random, history := source(t), newHistory()
 	c := newCluster(t, "replica.high.watermark.checkpoint.interval.ms=1000", "log.flush.offset.checkpoint.interval.ms=1300", "log.initial.task.delay.ms=1",
 		"metadata.log.max.record.bytes.between.snapshots=20000", "log.cleaner.backoff.ms=1000", "leader.imbalance.check.interval.seconds=5")
 	t.Cleanup(func() {
 		if t.Failed() {
-			ledger.keep(filepath.Join(c.front.dir, "history.json"))
+			history.keep(filepath.Join(c.front.dir, "history.json"))
 		}
 	})
 	c.start()
@@ -38,15 +38,15 @@ func TestReplicationUnderFire(t *testing.T) {
 	createTopics(t, c.front, 3, 3, topics...)
 	// A replica cannot deduplicate a batch that was compacted before it fetched it, so the compaction lag exceeds every
 	// fault.
-	length := fireTime(t, 70*time.Second)
+	length := faultDuration(t, 70*time.Second)
 	lag := fmt.Sprint("min.compaction.lag.ms=", min(max(length/2, 50*time.Second), 90*time.Second).Milliseconds())
 	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact", lag})
 	c.settled("at the start", topics...)
 
 	const pace = 150 * time.Millisecond
-	judge, census := newJudge(t, c.front, ledger, gapless...), newCensus(ledger)
-	writers, readers := newLoad(ledger, pace), newLoad(ledger, 2*pace)
-	readers.census = census
+	checker, audit := newChecker(t, c.front, history, gapless...), newAudit(history)
+	writers, readers := newLoad(history, pace), newLoad(history, 2*pace)
+	readers.audit = audit
 	writers.startProducers(c.front, 8, written)
 	writers.goes(func() { writers.commitAndAbort(c.front) })
 	readers.startGroups(c.front, topics)
@@ -55,22 +55,22 @@ func TestReplicationUnderFire(t *testing.T) {
 
 	all := append(topics, "__consumer_offsets", "__transaction_state")
 	c.settled("under load", all...)
-	c.underFire(random, length, slices.Concat(hurts, diskHurts), all, func(when string) { judge.judge(when, false) })
+	c.runFaults(random, length, slices.Concat(nodeFaults, diskFaults), all, func(when string) { checker.check(when, false) })
 
 	writers.cancel()
 	// The other groups stay ahead of the cleaner. A new group reads the compacted log.
 	late := groupMember(c.front, "late", withGaps)
 	readers.goes(func() { readers.consume(readers.stopped, late, "late") })
-	census.awaitEnd(t, "late", compactedTopic)
+	audit.awaitEnd(t, "late", compactedTopic)
 	for i := range 4 {
-		census.awaitEnd(t, fmt.Sprintf("group-%d", i), written...)
+		audit.awaitEnd(t, fmt.Sprintf("group-%d", i), written...)
 	}
 	readers.cancel()
 	c.settled("at the end", all...)
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	c.finish()
 	t.Logf("%d records acknowledged, %d read by groups", writers.writes.Load(), readers.reads.Load())
-	census.take(t, c.nodes)
+	audit.take(t, c.nodes)
 }
 
 // commitAndAbort writes transactions, and aborts every third. After any error it begins again as a new producer, which
@@ -101,6 +101,6 @@ func (o *load) payment(c *kgo.Client, key string, end kgo.TransactionEndTry) err
 		return err
 	}
 	o.writes.Add(1)
-	o.ledger.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, key})
+	o.history.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, key})
 	return c.EndTransaction(ctx, end)
 }

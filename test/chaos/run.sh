@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# make chaos: real processes under kill -9, a full disk, directories and requests that mean no good. Needs root,
+# make chaos: tests real processes with kill -9, full disks, bad data directories and hostile requests. Needs root,
 # iproute2 and nftables.
 #
 #   test/chaos/run.sh [go test arguments]     e.g. -run TestKillLoop -v
 #
-# MINUTES=n     how long (default 5): once through everything, then the loops again, each with a seed of its own,
-#               while another turn fits. Under 2 minutes a part by turns, which part the seed decides.
-# ROUNDS=n      how often three nodes are hurt under an admin workload (default 30 from 10 minutes on, else 5)
-# FIRE=30m      how long three nodes are hurt under producers and groups (default 70s)
-# CHAOS_SEED=n  begins with this seed, to repeat a failure
+# MINUTES=n     time budget (default 5): runs every test once, then repeats the fault loops with new seeds
+#               while time remains. Below 2 minutes, runs a subset chosen by the seed.
+# ROUNDS=n      fault rounds under the admin workload (default 30 from 10 minutes on, else 5)
+# FIRE=30m      duration of fault injection under producers and groups (default 70s)
+# CHAOS_SEED=n  first seed, to reproduce a failure
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -38,7 +38,7 @@ if [ "$minutes" -lt 2 ]; then
 	esac
 	exit
 fi
-# Of the kills under flush.messages=1, and of the rounds of three nodes, a part by turns: a hundred and more take MINUTES.
+# Run fewer kills and admin rounds unless MINUTES allows the full number.
 export KILLS=${KILLS:-$((minutes >= 10 ? 200 : 25))} ROUNDS=${ROUNDS:-$((minutes >= 10 ? 30 : 5))}
 turn "$seed"
 while [ $((deadline - SECONDS)) -gt 90 ]; do

@@ -45,7 +45,7 @@ func listing(t *testing.T, dir string) string {
 
 // expectStartFailure starts the node and expects exit status 1, one stderr line containing each of want, and no change
 // under watched.
-func refused(t *testing.T, n *node, watched string, want ...string) {
+func expectStartFailure(t *testing.T, n *node, watched string, want ...string) {
 	t.Helper()
 	before := listing(t, watched)
 	cmd := n.command()
@@ -108,41 +108,41 @@ func TestStartRefusals(t *testing.T) {
 		second := newNode(t)
 		second.data = n.data
 		// Watch only an idle partition, because the running node changes its other files.
-		refused(t, second, filepath.Join(n.data, "probe-0"), n.data, "lock")
+		expectStartFailure(t, second, filepath.Join(n.data, "probe-0"), n.data, "lock")
 		n.mustAck("probe", "probe-2")
 		n.stop()
 	})
 	t.Run("another cluster", func(t *testing.T) {
 		n := formatted(t)
 		n.settings = append(n.settings, "cluster.id=AAAAAAAAAAAAAAAAAAAAAQ")
-		refused(t, n, n.data, n.data, "cluster.id", "AAAAAAAAAAAAAAAAAAAAAQ")
+		expectStartFailure(t, n, n.data, n.data, "cluster.id", "AAAAAAAAAAAAAAAAAAAAAQ")
 	})
 	t.Run("another node", func(t *testing.T) {
 		n := formatted(t)
 		n.settings = append(n.settings, "node.id=7")
-		refused(t, n, n.data, n.data, "node.id", "7")
+		expectStartFailure(t, n, n.data, n.data, "node.id", "7")
 	})
 	t.Run("newer", func(t *testing.T) {
 		n := formatted(t)
 		rewrite(t, n, "version=1", "version=2")
-		refused(t, n, n.data, n.data, "version", "2")
+		expectStartFailure(t, n, n.data, n.data, "version", "2")
 	})
 	t.Run("torn", func(t *testing.T) {
 		n := formatted(t)
 		rewrite(t, n, "cluster.id=", "cluster=")
-		refused(t, n, n.data, n.data, "cluster.id")
+		expectStartFailure(t, n, n.data, n.data, "cluster.id")
 	})
 	t.Run("foreign files", func(t *testing.T) {
 		n := newNode(t)
 		write(t, filepath.Join(n.data, "thesis.txt"), "the only copy")
-		refused(t, n, n.data, n.data, "thesis.txt")
+		expectStartFailure(t, n, n.data, n.data, "thesis.txt")
 	})
 	t.Run("partitions without meta.properties", func(t *testing.T) {
 		n := formatted(t)
 		if err := os.Remove(filepath.Join(n.data, "meta.properties")); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, n, n.data, n.data, "meta.properties")
+		expectStartFailure(t, n, n.data, n.data, "meta.properties")
 	})
 	t.Run("unreadable", func(t *testing.T) {
 		n := formatted(t)
@@ -153,24 +153,24 @@ func TestStartRefusals(t *testing.T) {
 		if err := os.Mkdir(name, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, n, n.data, n.data, "meta.properties")
+		expectStartFailure(t, n, n.data, n.data, "meta.properties")
 	})
 	t.Run("a file in its place", func(t *testing.T) {
 		n := newNode(t)
 		write(t, n.data, "not a directory")
-		refused(t, n, n.dir, n.data)
+		expectStartFailure(t, n, n.dir, n.data)
 	})
 	t.Run("metadata log damaged", func(t *testing.T) {
 		n := formatted(t)
 		write(t, filepath.Join(n.data, "__cluster_metadata-0", "raft-state"), "garbage")
-		refused(t, n, n.data, "raft-state")
+		expectStartFailure(t, n, n.data, "raft-state")
 	})
 	t.Run("full at first start", func(t *testing.T) {
 		n := newNode(t)
 		disk := smallDisk(t, 1)
 		n.data = filepath.Join(disk, "data")
 		fill(t, disk)
-		refused(t, n, disk, n.data, "full")
+		expectStartFailure(t, n, disk, n.data, "full")
 	})
 	t.Run("full after a kill and without a reserve", func(t *testing.T) {
 		n := newNode(t, "log.dir.reserve.bytes=0")
@@ -180,7 +180,7 @@ func TestStartRefusals(t *testing.T) {
 		n.mustAck("probe", "probe-1")
 		n.kill()
 		name := fill(t, disk)
-		refused(t, n, disk, n.data, "full")
+		expectStartFailure(t, n, disk, n.data, "full")
 		if err := os.Remove(name); err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestStartRefusals(t *testing.T) {
 		n.start()
 		n.mustAck("probe", "probe-1")
 		second.settings[0] = n.settings[0]
-		refused(t, second, second.dir, n.addr())
+		expectStartFailure(t, second, second.dir, n.addr())
 		if _, err := os.Stat(second.data); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: %v", second.data, err)
 		}

@@ -34,7 +34,7 @@ func TestStarvedNodesAreNotFenced(t *testing.T) {
 	}
 	before := leaders("at the start")
 
-	clients := newLoad(newLedger(), 300*time.Millisecond)
+	clients := newLoad(newHistory(), 300*time.Millisecond)
 	t.Cleanup(clients.cancel)
 	clients.startProducers(c.front, 4, topics)
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + burners))
@@ -44,7 +44,7 @@ func TestStarvedNodesAreNotFenced(t *testing.T) {
 			}
 		})
 	}
-	length, busyShare := fireTime(t, 15*time.Second), watchCores(t)
+	length, busyShare := faultDuration(t, 15*time.Second), watchCores(t)
 	<-time.After(length)
 	t.Logf("%v with the cores %.1f %% busy: %d records acknowledged", length, 100*busyShare(), clients.writes.Load())
 	clients.cancel()

@@ -18,19 +18,19 @@ import (
 )
 
 // usage is a node's resource usage.
-type burden struct {
+type usage struct {
 	descriptors, goroutines int
 	resident                int64
 }
 
-func (b burden) String() string {
+func (b usage) String() string {
 	return fmt.Sprintf("%d descriptors, %d goroutines, %d MB", b.descriptors, b.goroutines, b.resident>>20)
 }
 
 var goroutineTotal = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
 // usage samples the process, and gets the goroutine count from its HTTP listener.
-func (n *node) burden(httpPort int) burden {
+func (n *node) usage(httpPort int) usage {
 	n.t.Helper()
 	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid()))
 	if err != nil {
@@ -55,7 +55,7 @@ func (n *node) burden(httpPort int) burden {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	return burden{len(fds), goroutines, resident}
+	return usage{len(fds), goroutines, resident}
 }
 
 // All resources of a connection are released soon after connections.max.idle.ms if the client half-closes or resets it
@@ -68,7 +68,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	n.createTopic("large", 1)
 	n.fill("large", 6, 900_000)
 	n.settled(6 * time.Second) // let the setup connections go idle
-	before := n.burden(port)
+	before := n.usage(port)
 	if err := probe.ResetPeak(n.pid()); err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	halves, resets := open(250, parked), open(250, parked)
 	silent, deaf := open(200, parked[:len(parked)/2]), open(200, unread)
 	time.Sleep(500 * time.Millisecond)
-	during := n.burden(port)
+	during := n.usage(port)
 	for _, c := range halves {
 		_ = c.CloseWrite()
 	}
@@ -98,13 +98,13 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 		_ = c.Close()
 	}
 	begun := time.Now()
-	var after burden
+	var after usage
 	// The counts include the bystander's and the monitoring connections.
-	gone := func(b burden) bool {
+	gone := func(b usage) bool {
 		return b.descriptors <= before.descriptors+20 && b.goroutines <= before.goroutines+60
 	}
 	for {
-		after = n.burden(port)
+		after = n.usage(port)
 		if gone(after) || time.Since(begun) > 20*time.Second {
 			break
 		}
@@ -131,7 +131,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	if peak-before.resident > aboveIdle {
 		t.Errorf("%d MB above before, want at most %d", (peak-before.resident)>>20, aboveIdle>>20)
 	}
-	if served.p99 > harmed {
+	if served.p99 > maxBystanderP99 {
 		t.Errorf("a bystander was harmed: %v", served)
 	}
 }

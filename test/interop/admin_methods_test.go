@@ -15,15 +15,15 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// compileJava compiles programs of the folder java and returns a class path with them and more.
+// compileJava compiles files in the java directory and returns classpath extended with the result.
 func compileJava(classpath string, files ...string) (string, error) {
 	dir := filepath.Join(scratch, "classes-"+strings.TrimSuffix(filepath.Base(files[0]), ".java"))
 	return reference.Compile(context.Background(), classpath, dir, files...)
 }
 
-// TestAdminMethods calls every method of Kafka's Admin and checks what it answers. java/AdminMethods.java has the
-// table, and holds it against the interface itself: a method without a row fails. One whose API is not served yet
-// has to be refused with UnsupportedVersionException, and is told of at the end.
+// TestAdminMethods calls every method of Kafka's Admin interface and checks the result. A method missing from the table
+// in java/AdminMethods.java fails the test. Methods that need an unsupported API must throw
+// UnsupportedVersionException, and are listed in the final report.
 func TestAdminMethods(t *testing.T) {
 	target := newTarget(t)
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Minute)

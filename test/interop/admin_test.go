@@ -15,24 +15,24 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// manager is a client that can administer. What it has no way to do it answers with errCannot.
+// manager is a client with admin operations. It returns errCannot for those it lacks.
 type manager interface {
-	admin(ctx context.Context, r adminRequest) (adminAnswer, error)
+	admin(ctx context.Context, r adminRequest) (adminResponse, error)
 }
 
-// adminRequest is one thing to do, and what it is done to.
+// adminRequest is an admin operation and its arguments.
 type adminRequest struct {
 	Do         string            `json:"do"` // the name of a check below
 	Topic      string            `json:"topic,omitempty"`
 	Group      string            `json:"group,omitempty"`
-	Partitions int32             `json:"partitions,omitempty"` // how many there shall be
+	Partitions int32             `json:"partitions,omitempty"` // desired partition count
 	Partition  int32             `json:"partition"`
 	Offset     int64             `json:"offset"`
 	Configs    map[string]string `json:"configs,omitempty"`
 }
 
-// adminAnswer is what is asked for; the rest is absent.
-type adminAnswer struct {
+// adminResponse is the result of an admin operation. Only the relevant fields are set.
+type adminResponse struct {
 	Names      []string          `json:"names"` // of topics or groups
 	Partitions int32             `json:"partitions"`
 	Configs    map[string]string `json:"configs"`
@@ -40,8 +40,8 @@ type adminAnswer struct {
 	Offset     int64             `json:"offset"`
 }
 
-// admin has a client make, change, describe and delete topics, configs, records, groups and offsets, each looked
-// at from elsewhere. Every check makes what it needs by itself, so that each stands alone.
+// admin tests a client's admin operations on topics, configs, records, groups and offsets, and verifies each with
+// another client. The checks are independent of each other.
 func (s *suite) admin(t *testing.T, c client) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(s.target.Addr()), kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
@@ -49,10 +49,10 @@ func (s *suite) admin(t *testing.T, c client) {
 	}
 	defer cl.Close()
 	adm := kadm.NewClient(cl)
-	ask := func(ctx context.Context, r adminRequest) (adminAnswer, error) {
+	ask := func(ctx context.Context, r adminRequest) (adminResponse, error) {
 		m, ok := c.(manager)
 		if !ok {
-			return adminAnswer{}, errCannot
+			return adminResponse{}, errCannot
 		}
 		return m.admin(ctx, r)
 	}
@@ -60,7 +60,7 @@ func (s *suite) admin(t *testing.T, c client) {
 		details, err := adm.ListTopics(ctx, topic)
 		return len(details[topic].Partitions), errors.Join(err, details[topic].Err)
 	}
-	// config waits for a topic's setting to have a value, for 5 s: it is there at once, or not at all.
+	// config waits up to 5 s for a topic config to have a value.
 	config := func(ctx context.Context, topic, name, want string) error {
 		for end := time.Now().Add(5 * time.Second); ; {
 			list, err := adm.DescribeTopicConfigs(ctx, topic)
@@ -109,7 +109,7 @@ func (s *suite) admin(t *testing.T, c client) {
 				return err
 			}
 			_, err = ask(ctx, r)
-			return says("made a second time", err, "exist")
+			return expectError("made a second time", err, "exist")
 		}},
 		{"list-topics", func(ctx context.Context, topic, _ string) error {
 			a, err := ask(ctx, adminRequest{Do: "list-topics"})
@@ -135,7 +135,7 @@ func (s *suite) admin(t *testing.T, c client) {
 				expect("max.message.bytes", a.Configs["max.message.bytes"], "1048588"))
 		}},
 		{"alter-configs", func(ctx context.Context, topic, _ string) error {
-			// All of them at once: what is not named goes back to its default.
+			// AlterConfigs replaces all configs: omitted ones revert to their defaults.
 			_, err := ask(ctx, adminRequest{Do: "alter-configs", Topic: topic, Configs: map[string]string{"segment.bytes": "2000000"}})
 			if err != nil {
 				return err
@@ -277,8 +277,8 @@ func holds(names []string, want string) error {
 	return nil
 }
 
-// says wants an error that holds a word.
-func says(what string, err error, word string) error {
+// expectError checks that err contains word.
+func expectError(what string, err error, word string) error {
 	switch {
 	case err == nil:
 		return mismatch(what + ": there was no error")

@@ -24,10 +24,9 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// What is built on Kafka's clients: Connect and Streams. Each has a pom.xml in apps.
+// Kafka Connect and Kafka Streams each have a pom.xml under apps.
 
-// appClasses resolves the pom.xml of a folder in apps, compiles the programs beside it, and returns a class path with
-// all.
+// appClasses resolves and compiles an application under apps and returns its class path.
 func appClasses(folder string) (string, error) {
 	programs, err := filepath.Glob(filepath.Join("apps", folder, "*.java"))
 	if err != nil {
@@ -92,8 +91,8 @@ func startApp(t *testing.T, name, folder, cp string, args ...string) *app {
 	return a
 }
 
-// says waits for a line of its output.
-func (a *app) says(ctx context.Context, line string) error {
+// awaitOutput waits for a line on the application's stdout.
+func (a *app) awaitOutput(ctx context.Context, line string) error {
 	return eventually(ctx, func() error {
 		a.mu.Lock()
 		defer a.mu.Unlock()
@@ -106,7 +105,7 @@ func (a *app) says(ctx context.Context, line string) error {
 	})
 }
 
-// stop ends it with TERM and waits.
+// stop sends SIGTERM and waits for the exit.
 func (a *app) stop() error {
 	_ = a.cmd.Process.Signal(syscall.SIGTERM)
 	select {
@@ -121,9 +120,8 @@ func (a *app) stop() error {
 	return a.err
 }
 
-// TestStreams runs the two applications of apps/streams/StreamsApp.java. The counts that come out have to be those of the
-// words that went in: after a clean stop of the application, after one that lost its state directory and restores
-// its store from the changelog, and after a stop of the broker under the running application.
+// TestStreams runs the applications in apps/streams/StreamsApp.java. Word counts must match the input after an
+// application restart, a state restore from the changelog, and a broker restart.
 func TestStreams(t *testing.T) {
 	cp, err := appClasses("streams")
 	if err != nil {
@@ -147,7 +145,7 @@ func TestStreams(t *testing.T) {
 	}
 	start := func(name, to string) *app {
 		a := startApp(t, name, "streams", cp, "StreamsApp", target.Addr(), name, "lines", to, state, "at_least_once")
-		step("start-"+name, a.says(ctx, "RUNNING"))
+		step("start-"+name, a.awaitOutput(ctx, "RUNNING"))
 		return a
 	}
 
@@ -178,12 +176,12 @@ func TestStreams(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// census compares what stands in a topic with what should, until it does.
-	census := func(topic string, want map[string]int, of func([]record) map[string]int) error {
+	// awaitCounts polls a topic until it has the expected counts.
+	awaitCounts := func(topic string, want map[string]int, of func([]record) map[string]int) error {
 		short, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		return eventually(short, func() error {
-			time.Sleep(200 * time.Millisecond) // it reads everything each time
+			time.Sleep(200 * time.Millisecond) // each attempt reads the whole topic
 			records, err := (franz{target.Addr()}).consume(short, query{topic: topic})
 			if err != nil {
 				return err
@@ -202,7 +200,7 @@ func TestStreams(t *testing.T) {
 		})
 	}
 	counted := func() error {
-		return census("counts", words, func(records []record) map[string]int {
+		return awaitCounts("counts", words, func(records []record) map[string]int {
 			last := map[string]int{}
 			for _, r := range records {
 				var n int
@@ -213,7 +211,7 @@ func TestStreams(t *testing.T) {
 		})
 	}
 	shouted := func() error {
-		return census("loud", loud, func(records []record) map[string]int {
+		return awaitCounts("loud", loud, func(records []record) map[string]int {
 			n := map[string]int{}
 			for _, r := range records {
 				n[string(r.Value)]++
@@ -240,7 +238,7 @@ func TestStreams(t *testing.T) {
 	count = start("count", "counts")
 	step("stateful-restored-from-changelog", counted())
 
-	// Both of them go on by themselves.
+	// Both applications must recover without a restart.
 	if err := errors.Join(target.Stop(), target.Start(ctx)); err != nil {
 		t.Fatal(err)
 	}
@@ -250,8 +248,8 @@ func TestStreams(t *testing.T) {
 	step("stop", errors.Join(shout.stop(), count.stop()))
 }
 
-// streamsTopics looks at the topics that Streams made for itself: a compacted changelog with all keys, and a
-// repartition topic, of which it deletes what it has read.
+// streamsTopics checks the internal topics: the changelog is compacted and has all keys, and the repartition topic is
+// purged.
 func streamsTopics(ctx context.Context, addr string) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {

@@ -38,11 +38,11 @@ type batch struct {
 	codec   string // none, gzip, snappy, lz4, zstd
 	records []record
 
-	transactionalID string // "" for no transaction; otherwise all records are one transaction,
-	abort           bool   // aborted at the end or committed
+	transactionalID string // if set, the records form one transaction
+	abort           bool   // abort the transaction instead of committing
 
 	idempotent bool // with a producer id and sequence numbers
-	maxBytes   int  // the limit that the client sets itself on records and batches; 0 for its own
+	maxBytes   int  // client-side size limit; 0 for the default
 }
 
 // query is what one consume call reads: the topic from its beginning to its end.
@@ -51,11 +51,11 @@ type query struct {
 	count     int // how many records there are, for clients that cannot tell the end
 	committed bool
 	binary    bool // records hold bytes that are not text
-	maxBytes  int  // how large a record it has to be ready for; 0 for its own limit
+	maxBytes  int  // largest record to accept; 0 for the default
 }
 
-// client is somebody's client. Each call connects anew. A call returns errCannot when the client has no way
-// to do what is asked; otherwise it tries, and an error says what happened.
+// client is a Kafka client under test. Each call opens new connections, and returns errCannot if the client lacks the
+// feature.
 type client interface {
 	name() string
 	produce(ctx context.Context, b batch) error
@@ -68,13 +68,13 @@ type client interface {
 }
 
 type member interface {
-	records() ([]record, error) // all that it has been given so far
-	leave() ([]record, error)   // leaves the group and returns all that it was given
+	records() ([]record, error) // records consumed so far
+	leave() ([]record, error)   // leaves the group and returns all consumed records
 }
 
 var errCannot = errors.New("the client has no way to do this")
 
-// compare says how got differs from want, "" when it does not. Offsets and timestamps count when exact is set.
+// compare describes how got differs from want, or returns "". It compares offsets and timestamps only if exact is set.
 func compare(want, got []record, exact bool) string {
 	if len(want) != len(got) {
 		return fmt.Sprintf("%d records instead of %d:\n%s", len(got), len(want), show(got))
@@ -105,7 +105,7 @@ func compare(want, got []record, exact bool) string {
 	return ""
 }
 
-// same tells null from empty.
+// same reports whether a equals b, treating null and empty as different.
 func same(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
 
 func quote(b []byte) string {
@@ -143,8 +143,7 @@ func byPosition(records []record) []record {
 
 // createTopic makes a topic and returns when it has leaders.
 func createTopic(ctx context.Context, addr, topic string, partitions int32, configs map[string]string) error {
-	// A broker hears of a topic a moment after the controller has made it, and what it said before that is not
-	// to be believed for seconds.
+	// Metadata reaches the broker shortly after creation, so do not cache earlier responses.
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
 		return err

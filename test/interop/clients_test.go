@@ -20,15 +20,13 @@ import (
 
 var codecs = []string{"none", "gzip", "snappy", "lz4", "zstd"}
 
-// limit is something that a client cannot do by itself. It is tried all the same, and the check is that the
-// try fails with an error that contains says.
-type limit struct{ why, says string }
+// limit is a known client limitation. The scenario still runs, and must fail with an error that contains errorText.
+type limit struct{ why, errorText string }
 
-// patient are clients that go on asking, without a word, for what a target does not serve: they are not held to be
-// told at once.
-var patient = map[string]map[string]bool{} // client -> scenario
+// retriesForever lists clients that silently retry an unsupported API. They are not required to fail fast.
+var retriesForever = map[string]map[string]bool{} // client -> scenario
 
-// limits holds them by client and scenario; a scenario that ends with * is all that begin so.
+// limits is indexed by client and scenario. A trailing * matches any suffix.
 var limits = map[string]map[string]limit{
 	"kafka-console": {
 		"write-partition":    {"ConsoleProducer has no option for the partition", "record 0: partition"},
@@ -69,7 +67,7 @@ var limits = map[string]map[string]limit{
 	},
 }
 
-// limitOf is what keeps a client from a scenario, and its name in the table.
+// limitOf returns a client's limitation for a scenario and its key in limits.
 func limitOf(client, scenario string) (l limit, row string, limited bool) {
 	if l, ok := limits[client][scenario]; ok {
 		return l, scenario, true
@@ -82,7 +80,7 @@ func limitOf(client, scenario string) (l limit, row string, limited bool) {
 	return limit{}, "", false
 }
 
-// mismatch is the error of a check whose records are not what they should be.
+// mismatch is the error for records that differ from the expected ones.
 type mismatch string
 
 func (m mismatch) Error() string { return string(m) }
@@ -129,7 +127,7 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 	if limited || missing {
 		timeout = 30 * time.Second
 	}
-	waits := missing && patient[c.name()][scenario]
+	waits := missing && retriesForever[c.name()][scenario]
 	if waits {
 		timeout = 5 * time.Second
 	}
@@ -139,15 +137,15 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 	switch {
 	case waits && err != nil:
 	case missing && !errors.Is(err, errCannot):
-		if err := refused(ctx, err); err != nil {
+		if err := failedFast(ctx, err); err != nil {
 			t.Errorf("%s %s, without %s: %v", c.name(), scenario, gap.capability, err)
 			results.add(c.name(), scenario, false)
 		}
 	case limited && err == nil:
 		t.Errorf("%s %s: the table of limits says that it cannot (%s), but it can", c.name(), scenario, l.why)
 		results.add(c.name(), scenario, false)
-	case limited && !strings.Contains(err.Error(), l.says):
-		t.Errorf("%s %s: failed in another way than the table of limits says (%q): %v", c.name(), scenario, l.says, err)
+	case limited && !strings.Contains(err.Error(), l.errorText):
+		t.Errorf("%s %s: failed in another way than the table of limits says (%q): %v", c.name(), scenario, l.errorText, err)
 		results.add(c.name(), scenario, false)
 	case limited:
 		results.addCannot(c.name(), row, l.why)
@@ -159,7 +157,7 @@ func (s *suite) check(t *testing.T, c client, scenario string, f func(ctx contex
 	}
 }
 
-// each runs f for all clients side by side and returns when all are done.
+// each runs f for all clients in parallel and waits.
 func (s *suite) each(t *testing.T, name string, f func(t *testing.T, c client)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
@@ -176,7 +174,7 @@ func (s *suite) topic(ctx context.Context, name string, partitions int32) error 
 	return createTopic(ctx, s.target.Addr(), name, partitions, nil)
 }
 
-// What is written.
+// Test records.
 
 func plainRecords(codec string) []record {
 	var out []record
@@ -219,7 +217,7 @@ var binaryRecords = []record{
 	{Key: []byte("k"), Value: []byte{0x80, 0x81, 10, 13}},
 }
 
-// writes are the scenarios in which a client produces and the bytes on the broker are looked at.
+// writes are the produce scenarios, which are verified against the stored batches.
 var writes = []struct {
 	name    string
 	codec   string
@@ -298,7 +296,7 @@ func (s *suite) write(t *testing.T, c client) {
 	})
 }
 
-// stored compares a topic with what was sent there in one call, and looks at the batches' codec.
+// stored checks a topic's records and compression codec against one produce call.
 func (s *suite) stored(ctx context.Context, topic, codec string, want []record) error {
 	all, err := fetchAll(ctx, s.target.Addr(), topic, false)
 	if err != nil {
@@ -375,8 +373,7 @@ func (s *suite) transactions(t *testing.T, c client) {
 	})
 }
 
-// decided waits until no transaction is open on a one-partition topic: EndTxn is answered before the markers
-// are written.
+// decided waits until a single-partition topic has no open transaction. EndTxn returns before the markers are written.
 func (s *suite) decided(ctx context.Context, topic string) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(s.target.Addr()))
 	if err != nil {
@@ -405,7 +402,7 @@ func (s *suite) decided(ctx context.Context, topic string) error {
 	})
 }
 
-// read has every client read what every client wrote, and what is hard to read.
+// read has every client consume every client's records and the edge-case topics.
 func (s *suite) read(t *testing.T) {
 	truth := map[string][]record{}
 	var mu sync.Mutex
@@ -487,7 +484,7 @@ func (s *suite) read(t *testing.T) {
 	})
 }
 
-// fold makes what is empty null.
+// fold replaces empty fields with null.
 func fold(records []record) []record {
 	records = slices.Clone(records)
 	for i, r := range records {
@@ -506,7 +503,7 @@ func fold(records []record) []record {
 	return records
 }
 
-// mixture has a client write all that it can, with every codec, to one topic, and returns what is stored.
+// mixture produces every kind of record that a client supports, with every codec, and returns the stored records.
 func (s *suite) mixture(ctx context.Context, c client) ([]record, error) {
 	topic := "mixture-by-" + c.name()
 	if err := s.topic(ctx, topic, 1); err != nil {
@@ -518,7 +515,7 @@ func (s *suite) mixture(ctx context.Context, c client) ([]record, error) {
 		for _, w := range writes {
 			_, _, limited := limitOf(c.name(), w.name)
 			if w.name == "write-timestamp" && !limited {
-				// It shares a batch with times of today here.
+				// Here the record shares a batch with current timestamps.
 				_, _, limited = limitOf(c.name(), "write-timestamps")
 			}
 			if limited || w.name == "write-binary" || w.name == "write-partition" ||
@@ -571,8 +568,8 @@ func (s *suite) groups(t *testing.T, c client) {
 	s.check(t, c, "rebalance-consumer", func(ctx context.Context) error { return s.rebalance(ctx, c, "consumer") })
 }
 
-// rebalance has a second member come and go while records are written: both get a share, then the first
-// has everything again, no record is missed, and the last commit is at the end.
+// rebalance adds and removes a second member under load. It checks that partitions are shared and returned, no record
+// is missed, and the last commit is at the log end.
 func (s *suite) rebalance(ctx context.Context, c client, protocol string) error {
 	const partitions = 4
 	topic, group := "rebalance-"+protocol+"-by-"+c.name(), "rebalance-"+protocol+"-"+c.name()
@@ -591,7 +588,7 @@ func (s *suite) rebalance(ctx context.Context, c client, protocol string) error 
 		}
 		return value, f.produce(ctx, batch{topic: topic, codec: "none", records: records})
 	}
-	// has counts the partitions of which a member saw this round.
+	// has counts the partitions from which a member consumed this round's record.
 	has := func(m member, value string) (int, error) {
 		records, err := m.records()
 		if err != nil {
@@ -605,7 +602,7 @@ func (s *suite) rebalance(ctx context.Context, c client, protocol string) error 
 		}
 		return len(of), nil
 	}
-	// until writes rounds until one comes out as wanted.
+	// until writes rounds until done returns true.
 	until := func(what string, done func(value string) (bool, error)) error {
 		for {
 			value, err := round()
@@ -717,8 +714,8 @@ func (s *suite) committed(ctx context.Context, group, topic string, partition in
 	return o.At, o.Err
 }
 
-// resume has every client read a part of a topic in a group, ends the broker, first with TERM and then with
-// KILL, starts it again, and has every client go on exactly where it stopped.
+// resume checks that every client's group resumes at its committed offset after the broker is restarted with SIGTERM
+// and with SIGKILL.
 func (s *suite) resume(t *testing.T) {
 	const parts, size = 3, 7
 	s.each(t, "resume-begin", func(t *testing.T, c client) {

@@ -65,7 +65,7 @@ func TestClusterTools(t *testing.T) {
 	tool := func(name, tool string, args string, want ...string) {
 		t.Helper()
 		out, err := reference.Run(ctx, append([]string{"tool", tool}, strings.Fields(args)...)...)
-		problem := judge(out, err, false, want)
+		problem := checkOutput(out, err, false, want)
 		results.add("kafka-tools", "cluster-"+name, problem == "")
 		if problem != "" {
 			t.Errorf("%s: %s", name, problem)

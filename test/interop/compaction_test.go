@@ -25,20 +25,20 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// workloads is how many partitions are filled, each from a seed of its own.
+// workloads is the number of partitions, each with its own seed.
 const workloads = 24
 
 // step is a batch to write, or the marker of a transaction.
 type step struct {
 	batch         []byte
 	transactional bool
-	producer      int64 // whose transaction ends, when there is no batch
+	producer      int64 // producer ID of the marker, if there is no batch
 	commit        bool
 }
 
-// workload is what is written to one partition: keys again and again, tombstones, records without key (the topic was not
-// compacted when they came), every codec, an idempotent producer, and two with transactions that overlap, committed and
-// aborted. The same seed gives the same bytes.
+// workload deterministically generates one partition's writes: repeated keys, tombstones, keyless records (written
+// before compaction is enabled), every codec, an idempotent producer, and overlapping committed and aborted
+// transactions.
 func workload(seed uint64, start int64) (steps []step) {
 	rng := rand.New(rand.NewPCG(seed, 26))
 	keys, stamp, sequence := 3+rng.IntN(40), start, map[int64]int32{}
@@ -85,7 +85,7 @@ func workload(seed uint64, start int64) (steps []step) {
 	return steps
 }
 
-// request makes a step for a partition.
+// request builds the request that performs the step.
 func (s *step) request(topic string, partition int32) kmsg.Request {
 	if s.batch == nil {
 		req := kmsg.NewPtrWriteTxnMarkersRequest()
@@ -109,13 +109,12 @@ func stepError(resp kmsg.Response) error {
 	return kerr.ErrorForCode(resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode)
 }
 
-// compacted fills a topic on a broker, has it compacted, and returns what is left of each partition once nothing more
-// is to be expected.
+// compacted writes the workloads, waits for compaction to finish, and returns each partition's remaining records.
 func compacted(ctx context.Context, t *testing.T, addr, data string, start int64) (left [workloads][]string) {
 	t.Helper()
 	const topic = "compacted"
 	versions := kversion.Stable()
-	versions.SetMaxKeyVersion(0, 11) // later ones ask a coordinator
+	versions.SetMaxKeyVersion(0, 11) // later versions need a transaction coordinator
 	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.MaxVersions(versions))
 	if err != nil {
 		t.Fatal(err)
@@ -173,7 +172,7 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 	return left
 }
 
-// done says that below active no key is there twice, and no record without one.
+// done reports whether every record below offset active has a unique, non-null key.
 func done(records []*kgo.Record, active int64) bool {
 	seen := map[string]bool{}
 	for _, r := range records {
@@ -226,9 +225,9 @@ func readPartition(ctx context.Context, t *testing.T, addr, topic string, partit
 	return records
 }
 
-// Compaction by Stele and by Apache Kafka leaves the same of the same batches: offset, key, value, timestamp, headers,
-// and where the last segment begins. Nothing is left of what was aborted.
-func TestCompactionIsKafkas(t *testing.T) {
+// Stele and Apache Kafka compact the same batches to the same records (offset, key, value, timestamp, headers) and the
+// same active segment. Aborted records are removed.
+func TestCompactionMatchesKafka(t *testing.T) {
 	if onKafka() {
 		t.Skip("compares both")
 	}

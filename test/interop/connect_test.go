@@ -62,7 +62,7 @@ func (f *fileCopy) properties(t *testing.T, name string, settings map[string]str
 	return f.file(name)
 }
 
-// worker are the settings of either kind of worker.
+// worker returns the settings shared by standalone and distributed workers.
 func (f *fileCopy) worker(target target, more map[string]string) map[string]string {
 	settings := map[string]string{
 		"bootstrap.servers":        target.Addr(),
@@ -86,13 +86,13 @@ func (f *fileCopy) write(t *testing.T, lines int) {
 	}
 	defer in.Close()
 	for range lines {
-		// ASCII alone: the source counts characters and, after a restart, skips as many bytes.
+		// Use only ASCII: the source connector counts characters but skips bytes after a restart.
 		fmt.Fprintf(in, "line %d of a file\n", f.written)
 		f.written++
 	}
 }
 
-// arrived waits until the other file has every line once.
+// arrived waits until the sink file has every line exactly once.
 func (f *fileCopy) arrived(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
@@ -145,7 +145,7 @@ func TestConnect(t *testing.T) {
 	connectStep(t, "as-it-grows", f.arrived(ctx))
 	connectStep(t, "stop", worker.stop())
 
-	// What the sink has committed is what arrived.
+	// The sink's committed offset must match the delivered lines.
 	s := suite{target: target}
 	at, err := s.committed(ctx, "connect-sink", "lines", 0)
 	connectStep(t, "committed", errors.Join(err, expect("offset", at, int64(f.written))))
@@ -160,9 +160,8 @@ func TestConnect(t *testing.T) {
 	connectStep(t, "topic", errors.Join(err, expect("records", len(got), f.written)))
 }
 
-// TestB102_connect_distributed copies a file with a distributed worker, which is a group of its own protocol and keeps
-// connectors, positions and states in compacted topics: it makes them, finds them there when it is started again,
-// twice, the second time on a broker that was killed, and goes on where it was.
+// TestB102_connect_distributed copies a file with a distributed Connect worker, which uses its own group protocol and
+// compacted topics. The worker resumes after two restarts, the second following a broker kill.
 func TestB102_connect_distributed(t *testing.T) {
 	cp, err := appClasses("connect")
 	if err != nil {
@@ -210,7 +209,7 @@ func TestB102_connect_distributed(t *testing.T) {
 	connectStep(t, "distributed-end", worker.stop())
 }
 
-// put makes a connector by the REST interface, which answers when the worker has joined its group.
+// put creates a connector through the REST API, which responds once the worker has joined its group.
 func (f *fileCopy) put(ctx context.Context, name string, settings map[string]string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -226,14 +225,14 @@ func (f *fileCopy) put(ctx context.Context, name string, settings map[string]str
 			return err
 		}
 		r.Header.Set("Content-Type", "application/json")
-		answer, err := http.DefaultClient.Do(r)
+		response, err := http.DefaultClient.Do(r)
 		if err != nil {
 			return err
 		}
-		defer answer.Body.Close()
-		if answer.StatusCode >= 300 {
-			text, _ := io.ReadAll(answer.Body)
-			return fmt.Errorf("%s: %s", answer.Status, text)
+		defer response.Body.Close()
+		if response.StatusCode >= 300 {
+			text, _ := io.ReadAll(response.Body)
+			return fmt.Errorf("%s: %s", response.Status, text)
 		}
 		return nil
 	})

@@ -18,7 +18,7 @@ import (
 // console is Apache Kafka's ConsoleProducer and ConsoleConsumer.
 type console struct{ addr string }
 
-// What stands between the parts of a printed record: nothing that a record of these tests holds.
+// Separators for printed records. No test record contains them.
 const (
 	consoleSeparator = "<|>"
 	consoleEnd       = "<|end|>"
@@ -46,8 +46,7 @@ func consoleText(b []byte) string {
 	return string(b)
 }
 
-// produce writes one line a record: headers, key, value. The tool has no way to choose a partition or a
-// timestamp, so it is up to the topic that a record comes where it should.
+// produce writes one line per record: headers, key, value. The tool cannot choose a partition or timestamp.
 func (c console) produce(ctx context.Context, b batch) error {
 	args := []string{"--topic", b.topic, "--compression-codec", b.codec, "--timeout", "50",
 		"--reader-property", "parse.headers=true", "--reader-property", "headers.delimiter=" + consoleSeparator,
@@ -58,7 +57,7 @@ func (c console) produce(ctx context.Context, b batch) error {
 	defer cancel()
 	var out watched
 	if b.transactionalID != "" {
-		// It fails at once, but then waits in its close for what it never sent: not longer than a moment here.
+		// After initTransactions fails, the tool blocks in close, so cancel it.
 		out.word, out.seen = "initTransactions", func() { time.AfterFunc(200*time.Millisecond, cancel) }
 		args = append(args, "--command-property", "transactional.id="+b.transactionalID)
 	}
@@ -87,14 +86,14 @@ func (c console) produce(ctx context.Context, b batch) error {
 	cmd.Stdin = strings.NewReader(text.String())
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err = cmd.Run()
-	// A record that could not be sent is an ERROR line and exit status 0.
+	// The tool reports a failed send with an ERROR line but exits with status 0.
 	if err != nil || strings.Contains(out.String(), "ERROR") {
 		return fmt.Errorf("ConsoleProducer: %v: %s", err, out.String())
 	}
 	return nil
 }
 
-// watched is output that is kept, and calls seen when it first holds a word.
+// watched buffers output and calls seen when it first contains word.
 type watched struct {
 	text []byte
 	word string

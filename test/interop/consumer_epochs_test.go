@@ -14,20 +14,20 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// The cases of the consumer's epochs, on three real brokers of either kind.
+// The consumer's leader epoch cases run on three Stele brokers and on three Kafka brokers.
 
 func TestConsumerEpochsOnStele(t *testing.T) { consumerEpochs(t, false) }
 func TestConsumerEpochsOnKafka(t *testing.T) { consumerEpochs(t, true) }
 
-// skews are how far the log's time is from the client's. A broker's clock reaches a consumer in the timestamps of
-// records and in no other way, so those are shifted.
+// skews are offsets of the broker's clock from the client's. They are applied to record timestamps, the only place
+// where a consumer sees that clock.
 var skews = []time.Duration{-45 * time.Minute, 45 * time.Minute}
 
 // assigned is a consumer of partition 0 of a topic, which commits in a group of the same name.
 type assigned struct {
 	*consumer.Consumer
 	at     consumer.TopicPartition
-	resets []consumer.ResetEvent // since it was last asked
+	resets []consumer.ResetEvent // since the last read
 }
 
 func (s *stage) assign(topic string, policy consumer.ResetPolicy, with ...func(*consumer.Options)) *assigned {
@@ -40,7 +40,7 @@ func (s *stage) assign(topic string, policy consumer.ResetPolicy, with ...func(*
 	var err error
 	a.Consumer, err = consumer.New(o)
 	s.must(err)
-	s.t.Cleanup(func() { s.must(a.Close(s.patient())) })
+	s.t.Cleanup(func() { s.must(a.Close(s.timeoutContext())) })
 	s.must(a.Assign(a.at))
 	return a
 }
@@ -48,7 +48,7 @@ func (s *stage) assign(topic string, policy consumer.ResetPolicy, with ...func(*
 // readTo reads up to an offset, and returns the first record and the events on the way.
 func (s *stage) readTo(a *assigned, offset int64) (first *consumer.Record, resets []consumer.ResetEvent) {
 	s.t.Helper()
-	for r, err := range a.Records(s.patient()) {
+	for r, err := range a.Records(s.timeoutContext()) {
 		s.must(err)
 		if first == nil {
 			first = r.Clone()
@@ -62,8 +62,9 @@ func (s *stage) readTo(a *assigned, offset int64) (first *consumer.Record, reset
 	return nil, nil
 }
 
-// goesOn checks at which offset a consumer goes on, after one event of that cause, or none for "".
-func (s *stage) goesOn(a *assigned, offset int64, cause consumer.Cause) (*consumer.Record, []consumer.ResetEvent) {
+// expectResume checks that the consumer resumes at offset after one reset event with the given cause, or none if cause
+// is "".
+func (s *stage) expectResume(a *assigned, offset int64, cause consumer.Cause) (*consumer.Record, []consumer.ResetEvent) {
 	s.t.Helper()
 	r, resets := s.readTo(a, 0)
 	if r.Offset != offset || len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause {
@@ -81,8 +82,8 @@ func (s *stage) run(name string, skew time.Duration, test func(s *stage)) {
 	})
 }
 
-// fork is a log with two histories. Both replicas have its first records; then node 1 writes some that nobody reads,
-// and node 2, elected uncleanly, some that are read and committed. Node 1 is elected uncleanly in turn and writes 300.
+// fork describes a diverging log. After a common prefix, node 1 writes records that are not consumed. Node 2 is elected
+// uncleanly and writes records that are consumed and committed. Node 1 is then elected uncleanly and writes 300 more.
 type fork struct {
 	name               string
 	both, unread, lost int
@@ -91,56 +92,56 @@ type fork struct {
 }
 
 var forks = []fork{
-	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) { s.goesOn(a, 1000, "") }},
-	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) { s.goesOn(a, 900, consumer.CauseTruncated) }},
+	{"E092_a_position_that_is_still_right_stays", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) { s.expectResume(a, 1000, "") }},
+	{"E093_goes_on_where_the_log_was_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) { s.expectResume(a, 900, consumer.CauseTruncated) }},
 	{"E093_is_an_error_without_a_policy", 900, 0, 100, consumer.ResetNone, func(s *stage, a *assigned) {
 		var cut *consumer.LogTruncationError
-		_, err := a.Poll(s.patient())
+		_, err := a.Poll(s.timeoutContext())
 		s.must(unless(errors.As(err, &cut), err))
 		s.must(a.SeekToNearest(a.at))
 		r, _ := s.readTo(a, 0)
 		s.must(unless(r.Offset == 900, r))
 	}},
 	{"E095_moved_as_far_as_was_read_of_the_older_epoch", 650, 50, 350, consumer.ResetLatest, func(s *stage, a *assigned) {
-		s.goesOn(a, 650, consumer.CauseTruncated)
-		_, resets := s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 700, consumer.CauseTruncated)
+		s.expectResume(a, 650, consumer.CauseTruncated)
+		_, resets := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 700, consumer.CauseTruncated)
 		s.must(unless(resets[0].AtMost, resets))
 	}},
 	{"E096_a_longer_stranger_is_found_out", 50, 70, 50, consumer.ResetLatest, func(s *stage, a *assigned) {
-		s.goesOn(a, 50, consumer.CauseTruncated)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 100, consumer.CauseHistoryDiffers)
+		s.expectResume(a, 50, consumer.CauseTruncated)
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 100, consumer.CauseHistoryDiffers)
 	}},
 	{"E096_an_epoch_looked_up_in_an_empty_reign_is_no_cut", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
-		r, _ := s.goesOn(a, 1000, "")
+		r, _ := s.expectResume(a, 1000, "")
 		current, _ := r.LeaderEpoch.Get()
 		s.commit(a.at.Topic, a.at.Topic, 1000, current-1)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
 	}},
 	{"E100_the_log_start_reaches_and_passes_an_old_epoch", 1000, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
 		s.deleteBelow(a.at.Topic, 0, 1000)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1000, "")
 		s.deleteBelow(a.at.Topic, 0, 1200)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 1200, consumer.CauseBelowLogStart)
 	}},
 	{"E100_beyond_the_end_with_and_without_an_epoch", 500, 0, 500, consumer.ResetLatest, func(s *stage, a *assigned) {
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 500, consumer.CauseTruncated)
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 500, consumer.CauseTruncated)
 		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetEarliest), 0, consumer.CauseAboveLogEnd)
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 0, consumer.CauseAboveLogEnd)
 	}},
 	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.ResetEarliest, func(s *stage, a *assigned) {
-		r, resets := s.goesOn(a, 90, consumer.CauseTruncated)
+		r, resets := s.expectResume(a, 90, consumer.CauseTruncated)
 		from, _ := resets[0].From.Get()
 		was, _ := from.Epoch.Get()
 		is, _ := r.LeaderEpoch.Get()
 		s.must(unless(from.Offset == 120 && is > was, resets))
-		s.says("group explain "+a.at.Topic, "the log differs from 90 on")
-		s.says("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
+		s.awaitOutput("group explain "+a.at.Topic, "the log differs from 90 on")
+		s.awaitOutput("partition history "+a.at.Topic+" 0", "[0, 90)", "[90, 390)")
 	}},
 	{"E104_the_current_epoch_in_a_commit_hides_the_cut", 900, 0, 100, consumer.ResetLatest, func(s *stage, a *assigned) {
-		r, _ := s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 900, consumer.CauseTruncated)
+		r, _ := s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 900, consumer.CauseTruncated)
 		current, _ := r.LeaderEpoch.Get()
 		s.commit(a.at.Topic, a.at.Topic, 1000, current)
-		s.goesOn(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
+		s.expectResume(s.assign(a.at.Topic, consumer.ResetLatest), 1000, "")
 	}},
 }
 
@@ -150,28 +151,28 @@ var unforked = map[string]func(s *stage, topic string){
 		s.commit(topic, topic, 1000, 0)
 		s.write(topic, 0, 600)
 		s.deleteBelow(topic, 0, 1500)
-		s.goesOn(s.assign(topic, consumer.ResetEarliest), 1500, consumer.CauseBelowLogStart)
+		s.expectResume(s.assign(topic, consumer.ResetEarliest), 1500, consumer.CauseBelowLogStart)
 	},
 	"E101_by_duration_goes_by_the_clients_clock": func(s *stage, topic string) {
-		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0] // behind, half an hour looks like more than one
+		want := map[bool]int64{true: 1000, false: 1001}[s.skew > 0] // negative skew makes 30 minutes look like over an hour
 		s.skew -= 30 * time.Minute
 		s.write(topic, 0, 1)
 		s.skew += 30 * time.Minute
 		s.write(topic, 0, 1)
-		s.goesOn(s.assign(topic, consumer.ResetByDuration(time.Hour)), want, consumer.CauseNoCommit)
+		s.expectResume(s.assign(topic, consumer.ResetByDuration(time.Hour)), want, consumer.CauseNoCommit)
 	},
 	"E102_a_new_topic_id_is_believed": func(s *stage, topic string) {
 		a := s.assign(topic, consumer.ResetEarliest)
 		s.readTo(a, 999)
 		s.recreate(topic)
 		s.write(topic, 0, 1100)
-		s.goesOn(a, 0, consumer.CauseTopicRecreated)
+		s.expectResume(a, 0, consumer.CauseTopicRecreated)
 	},
 	"E105_a_commit_before_any_record_has_an_epoch": func(s *stage, topic string) {
 		a := s.assign(topic, consumer.ResetLatest)
-		at, err := a.Position(s.patient(), a.at)
+		at, err := a.Position(s.timeoutContext(), a.at)
 		s.must(err)
-		s.must(a.CommitPositions(s.patient(), map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))
+		s.must(a.CommitPositions(s.timeoutContext(), map[consumer.TopicPartition]consumer.Position{a.at: {Offset: at.Offset}}))
 		s.until("the commit", func(ctx context.Context) error {
 			committed, _ := s.admin.FetchOffsets(ctx, topic)
 			return unless(committed[topic][0].At == 1000 && committed[topic][0].LeaderEpoch >= 0, committed)
@@ -180,7 +181,7 @@ var unforked = map[string]func(s *stage, topic string){
 }
 
 func consumerEpochs(t *testing.T, kafka bool) {
-	if !kafka { // three JVMs need the machine
+	if !kafka { // three JVMs need all the CPUs
 		t.Parallel()
 	}
 	s := stageOfThree(t, kafka)

@@ -18,24 +18,24 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A change is a partition that a member's rebalance callback was given, or told to let go of.
+// A change is a partition assignment or revocation seen by a rebalance callback.
 type change struct {
-	Micros    int64  `json:"micros"`    // since 1970, by the clock of this machine
+	Micros    int64  `json:"micros"`    // Unix time
 	Partition string `json:"partition"` // topic-number
 	Owns      bool   `json:"owns"`
 }
 
-// A seat says how a member takes part in its group.
-type seat struct {
+// memberOptions configure how a member joins its group.
+type memberOptions struct {
 	protocol, pattern string
 	static            bool
 }
 
-// A sitter is one life of a member. ask does the driver's op "records" or "leave".
-type sitter struct {
-	name string
-	ask  func(op string) (answer, error)
-	last answer
+// A mixedMember is one incarnation of a member. roundTrip runs the driver op "records" or "leave".
+type mixedMember struct {
+	name      string
+	roundTrip func(op string) (response, error)
+	last      response
 }
 
 // mixedClients each have one member in a mixedGroup.
@@ -49,8 +49,8 @@ type mixedGroup struct {
 	addr    string
 	admin   *kadm.Client
 	drivers map[string]*driver
-	present map[string]*sitter // by client
-	all     []*sitter
+	present map[string]*mixedMember // by client
+	all     []*mixedMember
 }
 
 func (g *mixedGroup) must(err error) {
@@ -60,12 +60,12 @@ func (g *mixedGroup) must(err error) {
 	}
 }
 
-func (g *mixedGroup) join(client string, s seat) {
-	m := &sitter{name: fmt.Sprint(g.name, "-", client, "-", len(g.all))}
+func (g *mixedGroup) join(client string, s memberOptions) {
+	m := &mixedMember{name: fmt.Sprint(g.name, "-", client, "-", len(g.all))}
 	g.present[client], g.all = m, append(g.all, m)
 	d := g.drivers[client]
 	if d == nil {
-		m.ask = g.joinFranz(s)
+		m.roundTrip = g.joinFranz(s)
 		return
 	}
 	config := map[string]string{"group.protocol": s.protocol}
@@ -75,14 +75,14 @@ func (g *mixedGroup) join(client string, s seat) {
 	if s.static {
 		config["group.instance.id"] = client
 	}
-	m.ask = func(op string) (answer, error) {
-		return d.ask(g.ctx, request{Op: op, Member: m.name, Group: g.name, Topic: g.name, Pattern: s.pattern, Config: config})
+	m.roundTrip = func(op string) (response, error) {
+		return d.roundTrip(g.ctx, request{Op: op, Member: m.name, Group: g.name, Topic: g.name, Pattern: s.pattern, Config: config})
 	}
-	_, err := m.ask("join")
+	_, err := m.roundTrip("join")
 	g.must(err)
 }
 
-func (g *mixedGroup) joinFranz(s seat) (ask func(op string) (answer, error)) {
+func (g *mixedGroup) joinFranz(s memberOptions) (ask func(op string) (response, error)) {
 	var mu sync.Mutex
 	var changes []change
 	note := func(owns bool) func(context.Context, *kgo.Client, map[string][]int32) {
@@ -101,7 +101,7 @@ func (g *mixedGroup) joinFranz(s seat) (ask func(op string) (answer, error)) {
 		kgo.MetadataMinAge(100 * time.Millisecond), kgo.MetadataMaxAge(time.Second), kgo.FetchMaxWait(200 * time.Millisecond),
 	}
 	if s.protocol == "classic" {
-		opts = append(opts, kgo.Balancers(kgo.RangeBalancer()), kgo.HeartbeatInterval(200*time.Millisecond)) // the one that all three have
+		opts = append(opts, kgo.Balancers(kgo.RangeBalancer()), kgo.HeartbeatInterval(200*time.Millisecond)) // all three clients support range
 	}
 	if s.pattern != "" {
 		opts = append(opts, kgo.ConsumeRegex())
@@ -111,18 +111,18 @@ func (g *mixedGroup) joinFranz(s seat) (ask func(op string) (answer, error)) {
 	}
 	m, err := franz{g.addr}.joinWith(cmp.Or(s.pattern, g.name), g.name, s.protocol, opts...)
 	g.must(err)
-	return func(op string) (answer, error) {
+	return func(op string) (response, error) {
 		records, err := map[string]func() ([]record, error){"records": m.records, "leave": m.leave}[op]()
 		mu.Lock()
 		defer mu.Unlock()
-		return answer{Records: records, Changes: slices.Clone(changes)}, err
+		return response{Records: records, Changes: slices.Clone(changes)}, err
 	}
 }
 
-func (g *mixedGroup) update(m *sitter, op string) {
+func (g *mixedGroup) update(m *mixedMember, op string) {
 	g.t.Helper()
 	var err error
-	if m.last, err = m.ask(op); err != nil {
+	if m.last, err = m.roundTrip(op); err != nil {
 		g.t.Fatalf("%s, %s: %v", m.name, op, err)
 	}
 }
@@ -132,7 +132,7 @@ func (g *mixedGroup) leave(client string) {
 	delete(g.present, client)
 }
 
-func (m *sitter) owned() []string {
+func (m *mixedMember) owned() []string {
 	owns := map[string]bool{}
 	for _, c := range m.last.Changes {
 		owns[c.Partition] = c.Owns
@@ -141,7 +141,7 @@ func (m *sitter) owned() []string {
 	return slices.Sorted(maps.Keys(owns))
 }
 
-// settle waits until the group is a stable one of a type, and each member has its share of so many partitions.
+// settle waits until the group is stable, has the given type, and every member has its share of the partitions.
 func (g *mixedGroup) settle(groupType string, partitions int) {
 	g.t.Helper()
 	stable := func() error {
@@ -183,7 +183,7 @@ func (g *mixedGroup) feed(topic string, partitions int32) {
 	}))
 }
 
-// finish has all leave, and demands that so many records were read, and that no partition ever had two owners.
+// finish removes all members, and checks the record count and that no partition ever had two owners.
 func (g *mixedGroup) finish(records int) {
 	for _, client := range mixedClients {
 		g.leave(client)
@@ -218,7 +218,7 @@ func (g *mixedGroup) finish(records int) {
 	g.t.Logf("%d changes of ownership among %d members", len(history), len(g.all))
 }
 
-func (g *mixedGroup) joinAll(s seat) {
+func (g *mixedGroup) joinAll(s memberOptions) {
 	for _, client := range mixedClients {
 		g.join(client, s)
 	}
@@ -232,10 +232,10 @@ func (g *mixedGroup) describe() kadm.DescribedConsumerGroup {
 	return described[g.name]
 }
 
-// regex: the broker resolves each client's regular expression, also to a topic that is made later.
+// regex checks that the broker resolves regex subscriptions, including topics created later.
 func (g *mixedGroup) regex() {
 	g.must(createTopic(g.ctx, g.addr, "no-"+g.name, 3, nil))
-	g.joinAll(seat{protocol: "consumer", pattern: "^" + g.name + ".*"})
+	g.joinAll(memberOptions{protocol: "consumer", pattern: "^" + g.name + ".*"})
 	for _, m := range g.describe().Members {
 		if m.SubscribedTopicRegex == nil || *m.SubscribedTopicRegex == "" || len(m.SubscribedTopics) > 0 {
 			g.t.Errorf("%s resolves its expression by itself: %v", m.ClientID, m.SubscribedTopics)
@@ -247,9 +247,9 @@ func (g *mixedGroup) regex() {
 	g.finish(9)
 }
 
-// static: each client's member is restarted, and has the same partitions in the same group epoch.
+// static checks that a restarted static member keeps its partitions and the group epoch.
 func (g *mixedGroup) static() {
-	s := seat{protocol: "consumer", static: true}
+	s := memberOptions{protocol: "consumer", static: true}
 	g.joinAll(s)
 	epoch := g.describe().Epoch
 	for _, client := range mixedClients {
@@ -258,7 +258,7 @@ func (g *mixedGroup) static() {
 		if client == "franz-go" {
 			g.leaveForFranz()
 		}
-		g.must(eventually(g.ctx, func() error { // a client need not wait for the answer to its last heartbeat
+		g.must(eventually(g.ctx, func() error { // the last heartbeat may still be in flight
 			if !slices.ContainsFunc(g.describe().Members, func(m kadm.ConsumerGroupMember) bool { return m.MemberEpoch == -2 }) {
 				return fmt.Errorf("%s has not said that it will be back", client)
 			}
@@ -274,8 +274,8 @@ func (g *mixedGroup) static() {
 	g.finish(12)
 }
 
-// leaveForFranz says that its static member will be back. franz-go itself says so without the instance id, which Apache Kafka
-// and Stele refuse alike.
+// leaveForFranz sends the temporary leave for franz-go's static member. franz-go omits the instance ID, which both
+// Kafka and Stele reject.
 func (g *mixedGroup) leaveForFranz() {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(g.addr))
 	g.must(err)
@@ -291,7 +291,7 @@ func (g *mixedGroup) leaveForFranz() {
 
 // rolling: the members are restarted one by one with the consumer protocol, and then with the classic one again.
 func (g *mixedGroup) rolling() {
-	g.joinAll(seat{protocol: "classic"})
+	g.joinAll(memberOptions{protocol: "classic"})
 	for i, client := range slices.Concat(mixedClients, mixedClients) {
 		protocol, groupType := "consumer", "consumer"
 		if i >= len(mixedClients) {
@@ -301,7 +301,7 @@ func (g *mixedGroup) rolling() {
 			groupType = "classic"
 		}
 		g.leave(client)
-		g.join(client, seat{protocol: protocol})
+		g.join(client, memberOptions{protocol: protocol})
 		g.settle(groupType, 6)
 		g.feed(g.name, 6)
 	}
@@ -333,7 +333,7 @@ func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
 					results.add(client, "consumer-protocol-"+name, !t.Failed())
 				}
 			}()
-			g := &mixedGroup{t: t, ctx: ctx, name: name, addr: target.Addr(), admin: admin, present: map[string]*sitter{}, drivers: map[string]*driver{java.label: java, librdkafka.label: librdkafka}}
+			g := &mixedGroup{t: t, ctx: ctx, name: name, addr: target.Addr(), admin: admin, present: map[string]*mixedMember{}, drivers: map[string]*driver{java.label: java, librdkafka.label: librdkafka}}
 			g.must(createTopic(ctx, g.addr, name, 6, nil))
 			scenario(g)
 		})

@@ -16,10 +16,10 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Cases of the consumer that need an answer which a sound broker gives only in a race, or never. A relay between the
-// consumer and the real brokers changes one field, of the question where that is enough.
+// These consumer cases need responses that a correct broker sends only in a race, or never. A proxy changes one field,
+// in the request where possible.
 
-// relayed makes a consumer's requests and answers pass through change.
+// relayed passes a consumer's requests and responses through change.
 func (s *stage) relayed(change func(message any)) func(*consumer.Options) {
 	var relays sync.WaitGroup
 	s.t.Cleanup(relays.Wait) // after the consumer is closed
@@ -75,7 +75,7 @@ func relayOne(client, broker net.Conn, change func(any)) error {
 	return pass(client, frame.B, body, req.ResponseKind())
 }
 
-// throughRelay are as unforked; the group has committed offset 900 with epoch 0.
+// throughRelay cases are set up like unforked, with offset 900 committed at epoch 0.
 var throughRelay = map[string]func(s *stage, topic string){
 	"E094_an_epoch_that_nobody_knows": func(s *stage, topic string) {
 		unknown := s.relayed(func(m any) {
@@ -83,16 +83,16 @@ var throughRelay = map[string]func(s *stage, topic string){
 				req.Topics[0].Partitions[0].LeaderEpoch = 1000
 			}
 		})
-		s.goesOn(s.assign(topic, consumer.ResetEarliest, unknown), 0, consumer.CauseTruncated)
+		s.expectResume(s.assign(topic, consumer.ResetEarliest, unknown), 0, consumer.CauseTruncated)
 		var cut *consumer.LogTruncationError
-		_, err := s.assign(topic, consumer.ResetNone, unknown).Poll(s.patient())
+		_, err := s.assign(topic, consumer.ResetNone, unknown).Poll(s.timeoutContext())
 		s.must(unless(errors.As(err, &cut), err))
 		_, known := cut.Divergent.Get()
 		s.must(unless(!known, cut))
 	},
 	"E097_refused_questions_are_asked_again": func(s *stage, topic string) {
 		var asked atomic.Int32
-		s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
+		s.expectResume(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 			if resp, ok := m.(*kmsg.OffsetForLeaderEpochResponse); ok {
 				if n, p := asked.Add(1), &resp.Topics[0].Partitions[0]; n <= 4 {
 					p.ErrorCode, p.LeaderEpoch, p.EndOffset = []int16{74, 75, 6, 78}[n-1], -1, -1
@@ -102,7 +102,7 @@ var throughRelay = map[string]func(s *stage, topic string){
 		s.must(unless(asked.Load() > 4, "it read before a question was answered"))
 	},
 	"E098_brokers_that_cannot_check": func(s *stage, topic string) {
-		s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
+		s.expectResume(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 			switch m := m.(type) {
 			case *kmsg.ApiVersionsResponse:
 				for i, api := range m.ApiKeys {
@@ -119,11 +119,11 @@ var throughRelay = map[string]func(s *stage, topic string){
 	"E100_out_of_range_within_the_log_is_retried":   func(s *stage, topic string) { s.outOfRangeOnce(topic, false) },
 }
 
-// outOfRangeOnce has one fetch ask beyond the log's end, at the leader or at the follower that the leader recommends.
+// outOfRangeOnce rewrites one fetch to an offset beyond the log end, at the leader or at the preferred read replica.
 func (s *stage) outOfRangeOnce(topic string, atFollower bool) {
 	var recommend, refused atomic.Bool
 	recommend.Store(atFollower)
-	s.goesOn(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
+	s.expectResume(s.assign(topic, consumer.ResetEarliest, s.relayed(func(m any) {
 		switch m := m.(type) {
 		case *kmsg.FetchRequest:
 			m.SessionEpoch = -1 // a session would remember the wrong offset

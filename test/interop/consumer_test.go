@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// pkg is the consumer package before a target, and what to judge it by.
+// pkg is the fixture for testing the consumer package against a target.
 type pkg struct {
 	t      *testing.T
 	addr   string
@@ -54,14 +54,14 @@ func (p *pkg) topic(name string, partitions int32) {
 	})
 }
 
-// produce writes numbers from first on, round the partitions.
+// produce writes n numbers starting at first, round-robin over the partitions.
 func (p *pkg) produce(topic string, partitions, first, n int) {
 	p.t.Helper()
 	var records []*kgo.Record
 	for i := first; i < first+n; i++ {
 		records = append(records, &kgo.Record{Topic: topic, Partition: int32(i % partitions), Value: fmt.Appendf(nil, "%d", i)})
 	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(p.addr), kgo.RecordPartitioner(kgo.ManualPartitioner())) // without a memory of topics by that name
+	client, err := kgo.NewClient(kgo.SeedBrokers(p.addr), kgo.RecordPartitioner(kgo.ManualPartitioner())) // a new client has no stale topic IDs
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -136,8 +136,8 @@ func (p *pkg) end(r *groupReader) {
 	p.close(r.Consumer)
 }
 
-// TestConsumerPackage: the Go package consumer, against whatever the target is: groups of both protocols that share out,
-// rebalance and commit with epochs; log starts that move; topics that are made anew; a record at a time.
+// TestConsumerPackage tests the Go consumer against the target: assignment, rebalances and commits with epochs in both
+// group protocols, log start offset changes, topic recreation, and record-at-a-time reads.
 func TestConsumerPackage(t *testing.T) {
 	n := newTarget(t)
 	t.Run("groups", func(t *testing.T) {

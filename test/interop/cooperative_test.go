@@ -37,7 +37,7 @@ func TestG027_cooperative(t *testing.T) {
 			second := join(t, n.Addr(), topic, group)
 			first.await(t, 2)
 			second.await(t, 2)
-			time.Sleep(time.Second) // no further rebalance comes
+			time.Sleep(time.Second) // allow time for an unexpected rebalance
 			after := generationsOf(ctx, t, n.Addr(), group)
 			if last := before[len(before)-1]; !slices.Equal(after[len(before):], []int32{last + 1, last + 2}) {
 				t.Errorf("generations %v with one member, %v with two", before, after)
@@ -49,11 +49,11 @@ func TestG027_cooperative(t *testing.T) {
 	}
 }
 
-// cooperator is a member of a group. It says how many partitions it has each time that changes.
+// cooperator is a cooperative group member that reports changes in its partition count.
 type cooperator struct {
 	mu    sync.Mutex
 	has   int
-	least atomic.Int64 // since it first had all
+	least atomic.Int64 // minimum count since it first owned all partitions
 }
 
 func newCooperator() *cooperator {
@@ -71,7 +71,7 @@ func (c *cooperator) now(partitions int) {
 	c.has = partitions
 }
 
-// await waits until the member has so many partitions.
+// await waits until the member owns want partitions.
 func (c *cooperator) await(t *testing.T, want int) {
 	t.Helper()
 	has := -1
@@ -149,7 +149,7 @@ func librdkafkaCooperator(t *testing.T, addr, topic, group string) *cooperator {
 	return c
 }
 
-// generationsOf are the generations of a group that have been written, with members, in their order.
+// generationsOf returns a group's non-empty generations in log order.
 func generationsOf(ctx context.Context, t *testing.T, addr, group string) []int32 {
 	t.Helper()
 	records, err := fetchAll(ctx, addr, "__consumer_offsets", false)

@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// driver is a client in a process of its own, asked by JSON lines: java/Driver.java, python/driver.py and the others
-// speak the same protocol. One request is under way at a time.
+// driver controls a client process, such as java/Driver.java or python/driver.py, over a JSON line protocol. One
+// request is in flight at a time.
 type driver struct {
 	label string
 	addr  string
@@ -37,7 +37,7 @@ type request struct {
 	Op              string            `json:"op"`
 	Bootstrap       string            `json:"bootstrap"`
 	Topic           string            `json:"topic,omitempty"`
-	Pattern         string            `json:"pattern,omitempty"` // of the op join, in place of the topic
+	Pattern         string            `json:"pattern,omitempty"` // for join; replaces the topic
 	Codec           string            `json:"codec,omitempty"`
 	Records         []record          `json:"records,omitempty"`
 	Transaction     string            `json:"transaction,omitempty"` // commit or abort
@@ -45,22 +45,22 @@ type request struct {
 	Group           string            `json:"group,omitempty"`
 	Count           int               `json:"count,omitempty"`
 	Member          string            `json:"member,omitempty"`
-	Config          map[string]string `json:"config,omitempty"` // in the client's own names
+	Config          map[string]string `json:"config,omitempty"` // client-specific config names
 	Idempotent      bool              `json:"idempotent,omitempty"`
-	MaxBytes        int               `json:"max_bytes,omitempty"` // for records and batches; 0 for the client's own limit
-	Admin           *adminRequest     `json:"admin,omitempty"`     // of the op admin
+	MaxBytes        int               `json:"max_bytes,omitempty"` // size limit; 0 for the client's default
+	Admin           *adminRequest     `json:"admin,omitempty"`     // for the admin op
 }
 
-type answer struct {
-	Error   string      `json:"error"`
-	Cannot  bool        `json:"cannot"` // the error is that the client has no way to do this
-	Records []record    `json:"records"`
-	Count   int         `json:"count"`   // of the op end-stream: how many records were acknowledged
-	Changes []change    `json:"changes"` // of a member; Driver.java and driver.py tell them
-	Admin   adminAnswer `json:"admin"`
+type response struct {
+	Error   string        `json:"error"`
+	Cannot  bool          `json:"cannot"` // the client lacks the feature
+	Records []record      `json:"records"`
+	Count   int           `json:"count"`   // for end-stream: acknowledged records
+	Changes []change      `json:"changes"` // reported by Driver.java and driver.py
+	Admin   adminResponse `json:"admin"`
 }
 
-// drivers starts each client that is behind a driver. A file adds its own.
+// drivers holds the driver constructors. Other files append to it in init.
 var drivers = []func(addr string) (*driver, error){newJava, newPython}
 
 // javaClasses compiles java/Driver.java once and returns a class path with it and Kafka.
@@ -95,7 +95,7 @@ func newPython(addr string) (*driver, error) {
 	return d, d.start("/usr/bin/python3", "-B", "python/driver.py")
 }
 
-// start says what the driver is; the first request runs it.
+// start sets the driver's command. The first request launches it.
 func (d *driver) start(command ...string) error {
 	d.command = command
 	return nil
@@ -141,22 +141,22 @@ func (d *driver) kill() {
 	d.cmd = nil
 }
 
-// call asks and waits for the answer. A driver that does not answer in time is replaced by a new one.
+// call sends a request and returns the response's records. A driver that times out is replaced.
 func (d *driver) call(ctx context.Context, r request) ([]record, error) {
-	a, err := d.ask(ctx, r)
+	a, err := d.roundTrip(ctx, r)
 	return a.Records, err
 }
 
-func (d *driver) ask(ctx context.Context, r request) (answer, error) {
+func (d *driver) roundTrip(ctx context.Context, r request) (response, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r.Bootstrap = d.addr
 	line, err := json.Marshal(r)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	if err := d.run(); err != nil {
-		return answer{}, fmt.Errorf("%s driver: %w", d.label, err)
+		return response{}, fmt.Errorf("%s driver: %w", d.label, err)
 	}
 	process := d.cmd.Process
 	stop := context.AfterFunc(ctx, func() { _ = process.Kill() })
@@ -167,11 +167,11 @@ func (d *driver) ask(ctx context.Context, r request) (answer, error) {
 	}
 	if !stop() || err != nil {
 		d.kill()
-		return answer{}, errors.Join(fmt.Errorf("%s driver ended: %w", d.label, err), ctx.Err())
+		return response{}, errors.Join(fmt.Errorf("%s driver ended: %w", d.label, err), ctx.Err())
 	}
-	var a answer
+	var a response
 	if err := json.Unmarshal(text, &a); err != nil {
-		return answer{}, fmt.Errorf("%s driver said %q: %w", d.label, text, err)
+		return response{}, fmt.Errorf("%s driver said %q: %w", d.label, text, err)
 	}
 	switch {
 	case a.Cannot:
@@ -205,8 +205,8 @@ func (d *driver) consume(ctx context.Context, q query) ([]record, error) {
 	return d.call(ctx, r)
 }
 
-func (d *driver) admin(ctx context.Context, r adminRequest) (adminAnswer, error) {
-	a, err := d.ask(ctx, request{Op: "admin", Admin: &r})
+func (d *driver) admin(ctx context.Context, r adminRequest) (adminResponse, error) {
+	a, err := d.roundTrip(ctx, request{Op: "admin", Admin: &r})
 	return a.Admin, err
 }
 

@@ -138,7 +138,7 @@ func TestDump(t *testing.T) {
 	})
 }
 
-// seesDamage shows that the judge does not pass everything: an index whose entry points elsewhere is complained of.
+// seesDamage verifies that the dump check detects a corrupt index entry.
 func (d *dumper) seesDamage(ctx context.Context) error {
 	for _, name := range d.files["index"] {
 		path := filepath.Join(d.dir, name)
@@ -163,8 +163,8 @@ func (d *dumper) seesDamage(ctx context.Context) error {
 	return errors.New("no offset index has two entries")
 }
 
-// mixedWorkload writes a bit of everything, with a kill in the middle, and returns how many data records each
-// topic holds whose log was not cut.
+// mixedWorkload writes every kind of data, with a broker kill in the middle, and returns the data record count of each
+// untruncated topic.
 func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string]int, error) {
 	s := newSuite(t, target)
 	f := franz{target.Addr()}
@@ -207,12 +207,12 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 			return nil, err
 		}
 	}
-	// A failure here is reported, but leaves the other files to be judged.
+	// A failure here is reported, and the other files are still checked.
 	alone := 0
 	transaction := func(c client, abort bool) {
 		id := "dump-tx"
 		if c.name() == "platformatic" {
-			// It says of itself that it has producer id 0 and epoch 0, which fences it, by Apache Kafka too, where the id is known.
+			// This client claims producer ID 0 and epoch 0, so a known transactional ID fences it, also on Kafka.
 			alone++
 			id = fmt.Sprintf("dump-tx-%d", alone)
 		}
@@ -283,7 +283,7 @@ func mixedWorkload(ctx context.Context, t *testing.T, target target) (map[string
 	return want, nil
 }
 
-// largeRecords come to 0.7 MB.
+// largeRecords returns 0.7 MB of records.
 func largeRecords(by string) []record {
 	var out []record
 	for i := range 140 {
@@ -292,7 +292,7 @@ func largeRecords(by string) []record {
 	return out
 }
 
-// dumper knows the files of a data directory by what they are.
+// dumper holds a data directory's files by type.
 type dumper struct {
 	t     *testing.T
 	dir   string
@@ -316,7 +316,7 @@ func (d *dumper) find() error {
 			return nil // partition.metadata is text
 		}
 		if onKafka() && strings.HasPrefix(rel, "__cluster_metadata") && strings.HasSuffix(kind, "index") {
-			return nil // Kafka leaves these two preallocated, and its own tool stumbles over the unused entries
+			return nil // Kafka preallocates these, and its tool fails on the unused entries
 		}
 		if kind == "log" {
 			switch {
@@ -343,7 +343,7 @@ func (d *dumper) find() error {
 	return nil
 }
 
-// complaint is what the tool says, in one way or another, when a file is not as it should be.
+// complaint matches DumpLogSegments output that indicates a bad file.
 var complaint = regexp.MustCompile(`(?i)mismatch|non-consecutive|out of order|invalid bytes|isvalid: false|exception|could not|failed|corrupt|error at`)
 
 // dump runs the tool over files and returns what it printed. A complaint is an error, and so is a file that it
@@ -358,21 +358,21 @@ func (d *dumper) dump(ctx context.Context, files []string, flags ...string) (str
 	}
 	cmd := exec.CommandContext(ctx, script, append([]string{"tool", "DumpLogSegments", "--files", strings.Join(files, ",")}, flags...)...)
 	cmd.Dir = d.dir
-	var said, errs bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &said, &errs
+	var output, errs bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &output, &errs
 	err = cmd.Run()
-	out := said.String()
+	out := output.String()
 	if err != nil {
 		return out, fmt.Errorf("DumpLogSegments %s: %w: %s", strings.Join(flags, " "), err, errs.String())
 	}
 	// Mismatches are on standard error, at the end.
-	if text := judgement(errs.String()); text != "" {
+	if text := dumpErrors(errs.String()); text != "" {
 		return out, fmt.Errorf("DumpLogSegments %s says: %s", strings.Join(flags, " "), text)
 	}
 	for line := range strings.Lines(out) {
-		// What is in a record is not the tool's own word.
-		said, _, _ := strings.Cut(line, "payload:")
-		if complaint.MatchString(said) {
+		// Ignore record payloads.
+		output, _, _ := strings.Cut(line, "payload:")
+		if complaint.MatchString(output) {
 			return out, fmt.Errorf("DumpLogSegments %s says: %s", strings.Join(flags, " "), strings.TrimSpace(line))
 		}
 	}
@@ -389,9 +389,9 @@ var (
 	followedBy     = regexp.MustCompile(`^\s*-1 is followed by (\d+)$`)
 )
 
-// judgement is what the tool says on standard error, without what it says of every log that does not begin at
-// offset 0: it compares the first offset with -1.
-func judgement(text string) string {
+// dumpErrors filters the tool's stderr. It drops the false warning for logs that do not start at offset 0, whose first
+// offset the tool compares with -1.
+func dumpErrors(text string) string {
 	var s strings.Builder
 	header, base := "", ""
 	for line := range strings.Lines(text) {
@@ -411,7 +411,7 @@ func judgement(text string) string {
 	return strings.TrimSpace(s.String())
 }
 
-// sane has the tool make the check that a starting broker makes of its indexes.
+// sane runs the index sanity check that a broker runs at startup.
 func (d *dumper) sane(ctx context.Context, files []string) error {
 	out, err := d.dump(ctx, files, "--index-sanity-check")
 	if err != nil {

@@ -28,27 +28,27 @@ const (
 	historyTopic      = "history"
 	historyPartitions = 3
 	historyElections  = 60
-	historyBegins     = 1_700_000_000_000 // ms; each reign has ten more, and overlaps the next two
+	historyBegins     = 1_700_000_000_000 // ms; each epoch starts 10 ms later and overlaps the next two
 )
 
-// historian makes the history, and asks about it, at node 1.
-type historian struct {
+// epochProbe creates a leader epoch history and queries it at node 1.
+type epochProbe struct {
 	client *kgo.Client
 	admin  *kadm.Client
 }
 
-func newHistorian(t *testing.T, addr string) historian {
+func newEpochProbe(t *testing.T, addr string) epochProbe {
 	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(historyTopic), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.MetadataMinAge(10*time.Millisecond), kgo.RetryBackoffFn(func(int) time.Duration { return 20 * time.Millisecond }), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(client.Close)
-	return historian{client, kadm.NewClient(client)}
+	return epochProbe{client, kadm.NewClient(client)}
 }
 
 // elect gives all partitions these replicas, and waits until the first leads them.
-func (h historian) elect(ctx context.Context, replicas ...int32) error {
+func (h epochProbe) elect(ctx context.Context, replicas ...int32) error {
 	var assignment kadm.AlterPartitionAssignmentsReq
 	for p := range int32(historyPartitions) {
 		assignment.Assign(historyTopic, p, replicas)
@@ -66,8 +66,9 @@ func (h historian) elect(ctx context.Context, replicas ...int32) error {
 	})
 }
 
-// write lets two brokers lead in turn. Some reigns have no record, and timestamps go back and forth. At the end node 1 is alone.
-func (h historian) write(ctx context.Context, second *reference.Node) error {
+// write alternates leadership between two brokers. Some epochs are empty, and timestamps are not monotonic. Only node 1
+// remains at the end.
+func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 	settings := map[string]*string{"retention.ms": new("-1"), "segment.ms": new("80"), "index.interval.bytes": new("100")}
 	if _, err := h.admin.CreateTopic(ctx, historyPartitions, 2, settings, historyTopic); err != nil {
 		return err
@@ -114,9 +115,9 @@ func (h historian) write(ctx context.Context, second *reference.Node) error {
 	return kerr.ErrorForCode(resp.ErrorCode)
 }
 
-// ask is what a node answers, by question: the end of every epoch, and the offset of every millisecond and of the special
-// timestamps, each from before the first to after the last.
-func (h historian) ask(ctx context.Context) (answers map[string]string, err error) {
+// query returns a node's responses, keyed by query: the end offset of every epoch, and the offset of every millisecond
+// and special timestamp, including out-of-range values.
+func (h epochProbe) query(ctx context.Context) (responses map[string]string, err error) {
 	err = eventually(ctx, func() error {
 		ends, err := h.admin.ListEndOffsets(ctx, historyTopic)
 		return errors.Join(err, ends.Error())
@@ -124,7 +125,7 @@ func (h historian) ask(ctx context.Context) (answers map[string]string, err erro
 	if err != nil {
 		return nil, err
 	}
-	answers, node := map[string]string{}, h.client.SeedBrokers()[0]
+	responses, node := map[string]string{}, h.client.SeedBrokers()[0]
 	timestamps := []int64{-5, -4, -3, -2, -1, 0}
 	for ms := range int64(10*historyElections + 30) {
 		timestamps = append(timestamps, historyBegins-1+ms)
@@ -140,7 +141,7 @@ func (h historian) ask(ctx context.Context) (answers map[string]string, err erro
 					return nil, err
 				}
 				a := resp.Topics[0].Partitions[0]
-				answers[fmt.Sprintf("partition %d, end of epoch %d, asked in epoch %d", p, epoch, current)] = fmt.Sprintf("error %d, epoch %d, end %d", a.ErrorCode, a.LeaderEpoch, a.EndOffset)
+				responses[fmt.Sprintf("partition %d, end of epoch %d, asked in epoch %d", p, epoch, current)] = fmt.Sprintf("error %d, epoch %d, end %d", a.ErrorCode, a.LeaderEpoch, a.EndOffset)
 			}
 		}
 		for _, timestamp := range timestamps {
@@ -152,15 +153,15 @@ func (h historian) ask(ctx context.Context) (answers map[string]string, err erro
 				return nil, err
 			}
 			a := resp.Topics[0].Partitions[0]
-			answers[fmt.Sprintf("partition %d, timestamp %d", p, timestamp)] = fmt.Sprintf("error %d, epoch %d, offset %d at %d", a.ErrorCode, a.LeaderEpoch, a.Offset, a.Timestamp)
+			responses[fmt.Sprintf("partition %d, timestamp %d", p, timestamp)] = fmt.Sprintf("error %d, epoch %d, offset %d at %d", a.ErrorCode, a.LeaderEpoch, a.Offset, a.Timestamp)
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// TestEpochHistoryIsKafkas: two brokers of Apache Kafka write a log through sixty elections. Kafka and Stele, each started on
-// a copy of the same disk, answer OffsetForLeaderEpoch for every epoch and ListOffsets for every timestamp the same.
-func TestEpochHistoryIsKafkas(t *testing.T) {
+// TestEpochHistoryMatchesKafka: on copies of a log that Kafka wrote through sixty elections, Kafka and Stele return the
+// same OffsetForLeaderEpoch and ListOffsets results for every epoch and timestamp.
+func TestEpochHistoryMatchesKafka(t *testing.T) {
 	if onKafka() {
 		t.Skip("both are there anyway")
 	}
@@ -191,16 +192,16 @@ func TestEpochHistoryIsKafkas(t *testing.T) {
 		})
 	}
 	must(starting.Wait())
-	must(newHistorian(t, first.Addr()).write(ctx, second))
+	must(newEpochProbe(t, first.Addr()).write(ctx, second))
 	must(first.Stop())
 
 	heir := newStele(t, nil)
 	t.Cleanup(heir.Kill)
 	must(os.CopyFS(heir.Data(), os.DirFS(first.Data())))
 	must(errors.Join(heir.Start(ctx), first.Start(ctx)))
-	want, err := newHistorian(t, first.Addr()).ask(ctx)
+	want, err := newEpochProbe(t, first.Addr()).query(ctx)
 	must(err)
-	got, err := newHistorian(t, heir.Addr()).ask(ctx)
+	got, err := newEpochProbe(t, heir.Addr()).query(ctx)
 	must(err)
 	for _, question := range slices.Sorted(maps.Keys(want)) {
 		if got[question] != want[question] {

@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// admin is kadm.
-func (f franz) admin(ctx context.Context, r adminRequest) (a adminAnswer, err error) {
+// admin implements manager with kadm.
+func (f franz) admin(ctx context.Context, r adminRequest) (a adminResponse, err error) {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(f.addr), kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
 		return a, err

@@ -49,7 +49,7 @@ func (f franz) produce(ctx context.Context, b batch) error {
 		opts = append(opts, kgo.ProducerBatchMaxBytes(int32(b.maxBytes)))
 	}
 	if b.transactionalID != "" {
-		// BeginTransaction takes no context: without a limit it asks for a producer id for ever.
+		// BeginTransaction takes no context, and would otherwise retry InitProducerId forever.
 		opts = append(opts, kgo.TransactionalID(b.transactionalID), kgo.RetryTimeout(10*time.Second))
 	}
 	cl, err := kgo.NewClient(opts...)
@@ -99,7 +99,7 @@ func fromKgo(r *kgo.Record) record {
 	return out
 }
 
-// fetchAll reads a topic from its beginning to its end and hands out what kgo knows of each record.
+// fetchAll returns all records of a topic.
 func fetchAll(ctx context.Context, addr, topic string, committed bool) ([]*kgo.Record, error) {
 	opts := []kgo.Opt{kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.FetchMaxWait(200 * time.Millisecond), kgo.KeepControlRecords()}

@@ -31,8 +31,8 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// carried are Java clients that live through a change of the server under them (java/Carry.java).
-type carried struct {
+// survivingClients are Java clients that keep running while the broker is replaced (java/Carry.java).
+type survivingClients struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 	out *bufio.Scanner
@@ -51,7 +51,7 @@ var carryClasses = sync.OnceValues(func() (string, error) {
 	return cp + ":" + dir, nil
 })
 
-func newCarried(t *testing.T, addr string) *carried {
+func newSurvivingClients(t *testing.T, addr string) *survivingClients {
 	t.Helper()
 	cp, err := carryClasses()
 	if err != nil {
@@ -61,7 +61,7 @@ func newCarried(t *testing.T, addr string) *carried {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &carried{cmd: exec.Command(script, "java", "-cp", cp, "Carry", addr)}
+	c := &survivingClients{cmd: exec.Command(script, "java", "-cp", cp, "Carry", addr)}
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	c.cmd.Stderr = clientLog("carry")
 	in, err1 := c.cmd.StdinPipe()
@@ -74,13 +74,13 @@ func newCarried(t *testing.T, addr string) *carried {
 	return c
 }
 
-func (c *carried) kill() {
+func (c *survivingClients) kill() {
 	_ = c.cmd.Process.Kill()
 	_ = c.cmd.Wait()
 }
 
-// do runs one command and returns the offsets it is answered with.
-func (c *carried) do(format string, args ...any) ([]string, error) {
+// do runs one command and returns the offsets in its response.
+func (c *survivingClients) do(format string, args ...any) ([]string, error) {
 	command := fmt.Sprintf(format, args...)
 	if _, err := fmt.Fprintln(c.in, command); err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func (c *carried) do(format string, args ...any) ([]string, error) {
 	return strings.Fields(rest), nil
 }
 
-// follows says whether offsets are those from a number on.
+// follows checks that got holds count consecutive offsets starting at from.
 func follows(got []string, err error, from, count int) error {
 	var want []string
 	for i := range count {
@@ -107,8 +107,8 @@ func follows(got []string, err error, from, count int) error {
 	return err
 }
 
-// kafkasOwn starts Stele on Kafka's own server.properties, without what Stele refuses: an authorizer.
-func (s *stele) kafkasOwn(node *reference.Node, data string) error {
+// useKafkaConfig configures Stele with Kafka's server.properties, minus the authorizer, which Stele rejects.
+func (s *stele) useKafkaConfig(node *reference.Node, data string) error {
 	text, err := os.ReadFile(filepath.Join(node.Dir, "server.properties"))
 	if err != nil {
 		return err
@@ -127,19 +127,19 @@ func (s *stele) kafkasOwn(node *reference.Node, data string) error {
 	return os.WriteFile(s.configFile, []byte(strings.Join(kept, "")), 0o644)
 }
 
-// takeoverTest is one data directory on its way between Apache Kafka and Stele.
+// takeoverTest hands one data directory back and forth between Kafka and Stele.
 type takeoverTest struct {
 	*testing.T
 	ctx  context.Context
 	node *reference.Node
 	s    *stele
-	java *carried
+	java *survivingClients
 	want kafka.State
 	at   kafka.Producer
 	next int // offset in topic java
-	read int // of its group
+	read int // position of that topic's group
 
-	protocol string // of group switched
+	protocol string // protocol of the group "switched"
 }
 
 func (x *takeoverTest) check(name string, err error) {
@@ -150,7 +150,7 @@ func (x *takeoverTest) check(name string, err error) {
 	results.add("takeover", name, err == nil)
 }
 
-// observe compares what clients see with what they saw before. Groups' members move on by themselves.
+// observe compares the client-visible state with the previous one, ignoring group membership.
 func (x *takeoverTest) observe(addr string) error {
 	got, err := kafka.Observe(x.ctx, addr, kafka.Classic, kafka.Static)
 	if err != nil {
@@ -170,7 +170,7 @@ func (x *takeoverTest) observe(addr string) error {
 	differ("features", x.want.Features, got.Features)
 	differ("topics", slices.Sorted(maps.Keys(x.want.Topics)), slices.Sorted(maps.Keys(got.Topics)))
 	for topic := range x.want.Topics {
-		if topic != "compacted" { // whose cleaner is at work
+		if topic != "compacted" { // the cleaner changes that topic
 			differ("topic "+topic, x.want.Topics[topic], got.Topics[topic])
 		}
 	}
@@ -178,12 +178,12 @@ func (x *takeoverTest) observe(addr string) error {
 	return err
 }
 
-// newestByKey is what compaction must leave of a topic of one partition, but for tombstones.
+// newestByKey returns the records, excluding tombstones, that must survive compaction of a single-partition topic.
 func newestByKey(topic kafka.Topic) map[string]kafka.Record {
 	newest := map[string]kafka.Record{}
 	for _, p := range topic.Partitions {
 		for _, r := range p.Records {
-			if r.Codec = 0; r.Value == nil { // the cleaner may write it anew
+			if r.Codec = 0; r.Value == nil { // the cleaner may recompress it
 				delete(newest, *r.Key)
 			} else {
 				newest[*r.Key] = r
@@ -193,7 +193,7 @@ func newestByKey(topic kafka.Topic) map[string]kafka.Record {
 	return newest
 }
 
-// carryOn has the clients of before go on, and takes note of what is there then.
+// carryOn produces and consumes with the existing clients and records the new state.
 func (x *takeoverTest) carryOn(addr string) error {
 	got, err := x.java.do("produce java 5")
 	if err := follows(got, err, x.next, 5); err != nil {
@@ -244,7 +244,7 @@ func (x *takeoverTest) leave(group string) error {
 	return err
 }
 
-// producers asks the broker what it knows of the idempotent producer, where it serves that.
+// producers checks the idempotent producer's state with DescribeProducers, if supported.
 func (x *takeoverTest) producers(cl *kgo.Client) error {
 	adm := kadm.NewClient(cl)
 	served, err := adm.ApiVersions(x.ctx)
@@ -300,7 +300,7 @@ func (x *takeoverTest) dumps(dir string) error {
 			kinds["--transaction-log-decoder --deep-iteration"] = append(kinds["--transaction-log-decoder --deep-iteration"], path)
 		case ext == ".log":
 			kinds["--print-data-log --deep-iteration"] = append(kinds["--print-data-log --deep-iteration"], path)
-		case strings.HasPrefix(in, "__cluster_metadata-"): // Kafka's own tool stumbles over its preallocated indexes
+		case strings.HasPrefix(in, "__cluster_metadata-"): // Kafka's tool fails on preallocated indexes
 		case slices.Contains([]string{".index", ".timeindex", ".txnindex", ".snapshot"}, ext):
 			kinds[""] = append(kinds[""], path)
 		}
@@ -316,12 +316,12 @@ func (x *takeoverTest) dumps(dir string) error {
 	files, entries := 0, 0
 	for flags, paths := range kinds {
 		args := append([]string{"tool", "DumpLogSegments", "--files", strings.Join(paths, ",")}, strings.Fields(flags)...)
-		said, err := reference.Run(x.ctx, args...)
+		output, err := reference.Run(x.ctx, args...)
 		if err != nil {
 			return err
 		}
 		byFile, at := map[string]*bytes.Buffer{}, ""
-		for line := range strings.Lines(said) {
+		for line := range strings.Lines(output) {
 			if name, ok := strings.CutPrefix(line, "Dumping "); ok {
 				at = strings.TrimSpace(name)
 				byFile[at] = &bytes.Buffer{}
@@ -369,11 +369,10 @@ func (x *takeoverTest) startKafka() {
 	}
 }
 
-// TestS030_stele_takes_over: Stele, started with Kafka's own server.properties on the data directory of an Apache
-// Kafka that was stopped, has its topics with every record, offset, epoch and setting, its groups and its idempotent
-// producers, under clients that never noticed; so after each restart. Apache Kafka goes on with what Stele left, and
-// Stele with what Kafka, killed this time, left of that. At last a directory with an open transaction and a group of the
-// consumer protocol that has a member: both go on.
+// TestS030_stele_takes_over: started on a stopped Kafka broker's data directory and server.properties, Stele keeps all
+// records, offsets, epochs, configs, groups and producer state, and running clients continue. This holds across
+// restarts, back on Kafka, and on Stele again after Kafka is killed. An open transaction and a non-empty KIP-848 group
+// also survive.
 func TestS030_stele_takes_over(t *testing.T) {
 	if onKafka() {
 		t.Skip("Apache Kafka does not take over from itself here")
@@ -393,7 +392,7 @@ func TestS030_stele_takes_over(t *testing.T) {
 	x := &takeoverTest{T: t, ctx: ctx, node: node, protocol: "consumer"}
 	x.startKafka()
 	t.Cleanup(node.Kill)
-	x.java = newCarried(t, node.Addr())
+	x.java = newSurvivingClients(t, node.Addr())
 	if x.at, err = kafka.Workload(ctx, node.Addr()); err != nil {
 		t.Fatal(err)
 	}
@@ -416,7 +415,7 @@ func TestS030_stele_takes_over(t *testing.T) {
 
 	x.s = newStele(t, nil)
 	x.s.dir, x.s.port, x.s.cport, x.s.configFile = node.Data(), node.Port, node.ControllerPort, filepath.Join(t.TempDir(), "server.properties")
-	if err := x.s.kafkasOwn(node, node.Data()); err != nil {
+	if err := x.s.useKafkaConfig(node, node.Data()); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(x.s.Kill)
@@ -475,8 +474,8 @@ func TestS030_stele_takes_over(t *testing.T) {
 	x.check("verify-in-use", x.verify(x.s.Data()))
 }
 
-// standalone formats a node anew as Kafka's own instructions do: its voters stand in the log (kraft.version 1). The
-// golden directory is of a static quorum.
+// standalone reformats a node with a dynamic quorum (kraft.version 1), as Kafka's instructions do. The golden directory
+// covers static quorums.
 func standalone(ctx context.Context, node *reference.Node) error {
 	settings := fmt.Sprintf("controller.quorum.voters=\ncontroller.quorum.bootstrap.servers=%s\n", node.ControllerAddr())
 	for _, name := range []string{"extra.properties", "server.properties"} {

@@ -11,9 +11,8 @@ import (
 	"sync"
 )
 
-// saramaVersions are the releases of Kafka that sarama is told it speaks to, each another set of versions of the
-// requests. With a number it asks the broker for nothing and takes what that release had (B-060); as the newest it does
-// as it does by default, and goes down to what the broker advertises.
+// saramaVersions are the Kafka releases that sarama is configured for. A numbered release uses that release's request
+// versions without ApiVersions (B-060); "newest" negotiates them.
 var saramaVersions = []string{"2.1.0", "2.8.0", "3.6.0", "4.0.0", "newest"}
 
 func init() {

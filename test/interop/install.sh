@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Installs what `make interop` needs on a Debian machine, as root: kcat, confluent-kafka for Python (with
-# librdkafka), a JDK and Maven, npm, and what builds the librdkafka of a JavaScript client; and, in folders of the user,
-# Apache Kafka and the clients of PyPI and npm. What is there already is left alone.
+# Installs the missing dependencies of `make interop` on Debian; run it as root. System packages: kcat, confluent-kafka
+# for Python, a JDK, Maven, npm and librdkafka's build tools. Per user: Apache Kafka and the PyPI and npm clients.
 set -euo pipefail
 
 want=()

@@ -26,7 +26,8 @@ func TestKAFKA19902(t *testing.T) {
 		s.application(java, "java-bare", "orders", commitsBare), s.application(java, "java-epochs", "orders", commitsEpochs),
 		s.application(nil, "go-bare", "orders", commitsBare), s.application(nil, "go-epochs", "orders", commitsEpochs),
 	}
-	// restart runs each up to a record: it must begin where from says, and ours must tell the cause, if there is one.
+	// restart runs each application up to last and checks its starting offset. The Go consumer must also report cause,
+	// if set.
 	restart := func(last *kgo.Record, cause consumer.Cause, from ...int64) {
 		t.Helper()
 		for i, a := range apps {
@@ -43,12 +44,12 @@ func TestKAFKA19902(t *testing.T) {
 			}
 		}
 	}
-	says := func(command string, words ...string) { told = append(told, s.says(command, words...)) }
-	s.says("events") // from now on they are retained
+	says := func(command string, words ...string) { told = append(told, s.awaitOutput(command, words...)) }
+	s.awaitOutput("events") // events are retained from now on
 	s.skew = -2 * time.Hour
 	restart(s.write("orders", 0, 100), consumer.CauseNoCommit, 0, 0, 0, 0)
 
-	// Leader changes alone move nobody, though the committed epoch is an old one.
+	// Leader changes alone cause no reset, even with an old committed epoch.
 	for id := 1; id <= 2; id++ {
 		s.kill(id)
 		s.start(id)
@@ -57,7 +58,7 @@ func TestKAFKA19902(t *testing.T) {
 	says("group explain java-bare", "unchecked")
 	restart(s.write("orders", 0, 50), "", 100, 100, 100, 100)
 
-	// Retention moves everybody, whatever epoch was committed.
+	// Retention resets every consumer, regardless of the committed epoch.
 	s.write("orders", 0, 50)
 	s.retainAnHour("orders", 200)
 	s.skew = 0
@@ -66,7 +67,7 @@ func TestKAFKA19902(t *testing.T) {
 	s.kill(2)
 	restart(last, consumer.CauseBelowLogStart, 200, 200, 200, 200)
 
-	// A truncation sends whoever has committed no epoch back to the start of the log.
+	// Truncation resets consumers that committed no epoch to the log start.
 	restart(s.write("orders", 0, 100), "", 900, 900, 900, 900)
 	s.electUncleanly(2)
 	last = s.write("orders", 0, 40)
@@ -80,14 +81,14 @@ func TestKAFKA19902(t *testing.T) {
 	s.keep("KAFKA-19902", told...)
 }
 
-// schedule does the same to a group of the Java consumer and a group of ours, on one topic of two partitions.
+// schedule applies the same steps to a Java group and a Go group on a two-partition topic.
 type schedule struct {
 	*stage
 	rand       *rand.Rand
 	java, ours *application
 }
 
-// produce writes more than some records to each partition, and returns the last of each.
+// produce writes more than the given number of records to each partition and returns the last of each.
 func (s schedule) produce(some int) []*kgo.Record {
 	return []*kgo.Record{s.write("orders", 0, some+1+s.rand.IntN(40)), s.write("orders", 1, some+1+s.rand.IntN(40))}
 }
@@ -111,7 +112,7 @@ func (s schedule) members(n int) {
 	}
 }
 
-// do takes one step, after which all nodes and some members run. a and b are the two replicas, in any order.
+// do runs one step, which leaves all nodes and some members running. a and b are the replicas.
 func (s schedule) do(step string, a, b int) {
 	switch step {
 	case "rebalance":
@@ -138,7 +139,7 @@ func (s schedule) do(step string, a, b int) {
 		}
 		s.electUncleanly(a)
 		s.start(b)
-	case "truncation and back": // b's records are written unread, a's are read and then replaced by them
+	case "truncation and back": // b's unread records replace a's consumed ones
 		s.members(0)
 		s.kill(a)
 		s.produce(0)
@@ -153,8 +154,8 @@ func (s schedule) do(step string, a, b int) {
 	s.consume(lasts)
 }
 
-// TestBesideTheJavaConsumer: through a random schedule ours delivers every record that Java's delivers, none twice, and
-// announces every jump (see joinOurs). SEED=n takes another schedule.
+// TestBesideTheJavaConsumer: under a random fault schedule, the Go consumer delivers every record that the Java
+// consumer does, without duplicates, and reports every position jump (see joinOurs). SEED selects the schedule.
 func TestBesideTheJavaConsumer(t *testing.T) {
 	t.Parallel()
 	seed, _ := strconv.ParseUint(os.Getenv("SEED"), 10, 64)

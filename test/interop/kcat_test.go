@@ -38,8 +38,8 @@ func run(cmd *exec.Cmd) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// One kcat has one set of headers and one way to read nulls for all its records, so a batch is cut into runs
-// of records that agree in those. A transaction is one kcat, and its records have to be one run.
+// runs splits a batch into runs with the same headers and null handling, which are fixed per kcat process. A
+// transaction must be a single run.
 func (k kcat) runs(b batch) [][]record {
 	var out [][]record
 	for _, r := range b.records {
@@ -56,7 +56,7 @@ func (k kcat) shape(r record) string {
 	return fmt.Sprint(r.Partition, r.Key == nil, r.Value == nil, r.Headers)
 }
 
-// delimiters picks two bytes that no record of a run holds: kcat's input is cut at them.
+// delimiters returns two bytes that occur in none of the records.
 func delimiters(records []record) (key, end byte) {
 	used := [256]bool{}
 	for _, r := range records {
@@ -145,7 +145,7 @@ func (k kcat) interrupted(cmd *exec.Cmd, text []byte) error {
 	if _, err := in.Write(text); err != nil {
 		return err
 	}
-	// Let it send: it has no way to say that it has.
+	// kcat does not signal that it has sent the records.
 	time.Sleep(time.Second)
 	if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
 		return err
@@ -164,7 +164,7 @@ type kcatRecord struct {
 	Partition int32     `json:"partition"`
 	Offset    int64     `json:"offset"`
 	TS        int64     `json:"ts"`
-	Headers   []*string `json:"headers"` // names and values in turns
+	Headers   []*string `json:"headers"` // alternating names and values
 	Key       *string   `json:"key"`
 	Payload   *string   `json:"payload"`
 }
@@ -216,7 +216,7 @@ func (k kcat) consume(ctx context.Context, q query) ([]record, error) {
 		}
 		return parseKcatLines(out)
 	}
-	// JSON holds text only; lengths hold anything.
+	// kcat's JSON cannot hold binary data, so use a length-prefixed format.
 	out, err := run(k.command(ctx, append(args, "-f", `%p %o %T %K %S\n%k%s`)...))
 	if err != nil {
 		return nil, err

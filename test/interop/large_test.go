@@ -13,10 +13,10 @@ import (
 
 const (
 	largeValue = 10 << 20
-	largeLimit = 11 << 20 // of the topics and of the clients: the default is about 1 MiB on both sides
+	largeLimit = 11 << 20 // topic and client limit; both default to about 1 MiB
 )
 
-// tenMiB is one record of 10 MiB, text that hardly shrinks, between two small ones.
+// tenMiB returns a poorly compressible 10 MiB record between two small ones.
 func tenMiB(by string) []record {
 	const letters = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 	seed := [32]byte{}
@@ -30,8 +30,8 @@ func tenMiB(by string) []record {
 	return []record{{Key: []byte("before"), Value: []byte("small")}, {Key: []byte(by), Value: value}, {Key: []byte("after"), Value: []byte("small")}}
 }
 
-// large has every client write and read records of 10 MiB, on topics that allow them, and be told when a topic
-// does not.
+// large checks that every client can produce and consume 10 MiB records, and gets an error from a topic with a lower
+// limit.
 func (s *suite) large(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -75,7 +75,7 @@ func (s *suite) large(t *testing.T) {
 			if ctx.Err() != nil {
 				return fmt.Errorf("the client did not give up: %w", err)
 			}
-			return says("a record beyond the topic's limit", err, "large")
+			return expectError("a record beyond the topic's limit", err, "large")
 		})
 	})
 }

@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// scratch is a folder for what all tests share: the binary, classes, the clients' own logs.
+// scratch is the directory for shared build output and client logs.
 var scratch string
 
 func TestMain(m *testing.M) {
@@ -49,9 +49,9 @@ type outcome struct {
 	passed map[string][]string // client -> scenarios
 	failed map[string][]string
 	cannot map[string]map[string]string // client -> scenario -> why
-	gaps   []gap                        // what the target does not serve
+	gaps   []gap                        // features that the target lacks
 
-	adminMethods []string // methods of Kafka's Admin that need what the target does not serve
+	adminMethods []string // Admin methods that need those features
 }
 
 var results = &outcome{passed: map[string][]string{}, failed: map[string][]string{}, cannot: map[string]map[string]string{}}

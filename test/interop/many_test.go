@@ -26,7 +26,7 @@ func TestManyRecords(t *testing.T) {
 		command func(ctx context.Context, topic string) (*exec.Cmd, error)
 	}{
 		{kc.name(), func(ctx context.Context, topic string) (*exec.Cmd, error) {
-			// Without idempotence librdkafka sends again out of order, which is its right.
+			// Without idempotence, librdkafka's retries may reorder records.
 			return kc.command(ctx, "-P", "-t", topic, "-X", "enable.idempotence=true"), nil
 		}},
 		{java.name(), func(ctx context.Context, topic string) (*exec.Cmd, error) {
@@ -95,8 +95,7 @@ func TestManyRecords(t *testing.T) {
 	}
 }
 
-// sameLines compares lines of partition, tab, value with what was written. The values ascend, so the order of
-// a partition is right when it ascends.
+// sameLines compares "partition<TAB>value" lines with want. Values must ascend within each partition.
 func sameLines(out string, want []string, partitions int) error {
 	last := map[string]string{}
 	got := make([]string, 0, len(want))

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// mixed is a cluster of both kinds: Apache Kafka and Stele.
+// mixed is a cluster of Apache Kafka and Stele nodes.
 type mixed struct {
 	t     *testing.T
 	ctx   context.Context
@@ -30,7 +30,7 @@ type mixed struct {
 	seeds []string
 }
 
-// check runs one step and counts it; the test ends with the first that fails, as the next ones build on it.
+// check runs and counts one step. A failure ends the test, because later steps depend on it.
 func (m *mixed) check(name string, step func() error) {
 	m.t.Helper()
 	err := step()
@@ -41,13 +41,13 @@ func (m *mixed) check(name string, step func() error) {
 	}
 }
 
-// says runs a tool until all expressions match what it prints: what it shows may follow the change a little later.
-func (m *mixed) says(want []string, tool string, args ...string) error {
+// awaitOutput reruns a tool until its output matches every expression in want.
+func (m *mixed) awaitOutput(want []string, tool string, args ...string) error {
 	ctx, cancel := context.WithTimeout(m.ctx, 40*time.Second)
 	defer cancel()
 	return eventually(ctx, func() error {
 		out, err := m.tools.run(tool, args...)
-		if problem := judge(out, err, false, want); problem != "" {
+		if problem := checkOutput(out, err, false, want); problem != "" {
 			return fmt.Errorf("%s %s: %s", tool, strings.Join(args, " "), problem)
 		}
 		return nil
@@ -68,7 +68,7 @@ func (m *mixed) client(seeds ...string) *kgo.Client {
 	return cl
 }
 
-// produce writes records from..from+n-1 of a partition and wants all acknowledged by all in-sync replicas.
+// produce writes records from..from+n-1 to a partition with acks=all.
 func (m *mixed) produce(topic string, partition int32, from, n int) error {
 	cl := m.client()
 	defer cl.Close()
@@ -79,7 +79,7 @@ func (m *mixed) produce(topic string, partition int32, from, n int) error {
 	return cl.ProduceSync(m.ctx, records...).FirstErr()
 }
 
-// holds wants exactly the records 0..n-1 of a partition, in order, as a client reads them.
+// holds checks that a partition contains exactly the records 0..n-1, in order.
 func (m *mixed) holds(topic string, partition int32, n int) error {
 	all, err := fetchAll(m.ctx, m.seeds[0], topic, true)
 	if err != nil {
@@ -121,11 +121,11 @@ func (m *mixed) inSync(topic string, partition, leader int32, isr ...int32) erro
 	})
 }
 
-// groupReads has a group read to the end of a topic and commit, and wants count records.
+// groupReads consumes and commits a topic in a group and expects count records.
 func (m *mixed) groupReads(topic, group string, count int) error {
 	got, err := franz{m.seeds[0]}.group(m.ctx, topic, group, count)
 	for deadline := time.Now().Add(time.Minute); err != nil && strings.Contains(err.Error(), "after 0 records: unable to join group session") && time.Now().Before(deadline); {
-		got, err = franz{m.seeds[0]}.group(m.ctx, topic, group, count) // the coordinator was named before it knew
+		got, err = franz{m.seeds[0]}.group(m.ctx, topic, group, count) // the coordinator was not ready yet
 	}
 	if err == nil && len(got) != count {
 		err = fmt.Errorf("the group read %d records instead of %d", len(got), count)
@@ -133,9 +133,9 @@ func (m *mixed) groupReads(topic, group string, count int) error {
 	return err
 }
 
-// TestM044_kafka_broker_in_a_stele_quorum: a broker of Apache Kafka registers with a quorum of three Stele controllers, is unfenced and
-// follows its metadata, from a snapshot and then from the log; it leads and follows partitions, beside a Stele broker, which
-// clients use; it is kept informed through the death of the active controller, and is fenced and taken back after its own.
+// TestM044_kafka_broker_in_a_stele_quorum: a Kafka broker registers with three Stele controllers, is unfenced, and
+// replays their snapshot and log. It leads and follows partitions with a Stele broker, survives a controller failover,
+// and is fenced and readmitted after a kill.
 func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	if onKafka() {
 		t.Skip("a quorum of Stele")
@@ -143,13 +143,13 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	nodes, _ := newTrio(t, ctx, func(i int, n *stele) {
-		// Snapshots come soon; groups and their offsets are kept by brokers of both kinds.
+		// Take snapshots early, and replicate __consumer_offsets on both kinds of broker.
 		n.settings = append(n.settings, "metadata.log.max.record.bytes.between.snapshots=2000", "offsets.topic.replication.factor=2", "min.insync.replicas=1")
 		if i > 0 {
 			n.settings = append(n.settings, "process.roles=controller", "listeners=CONTROLLER://"+n.ControllerAddr())
 		}
 	})
-	var voters []string // by id: the quorum's kraft.version is 0, in which Kafka looks them up in its settings
+	var voters []string // with kraft.version 0, Kafka reads the voters from its config
 	for i, n := range nodes {
 		voters = append(voters, fmt.Sprintf("%d@%s", i+1, n.ControllerAddr()))
 	}
@@ -180,7 +180,7 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	m.seeds = []string{kafka.Addr(), nodes[0].Addr()}
 	there := []string{"--bootstrap-server", kafka.Addr()}
 	m.check("registered-and-unfenced", func() error {
-		return m.says([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, kafka.Port)},
+		return m.awaitOutput([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, kafka.Port)},
 			"ClusterTool", "list-endpoints", "--include-fenced-brokers", "--bootstrap-server", nodes[0].Addr())
 	})
 	m.check("began-from-a-snapshot", func() error {
@@ -192,17 +192,17 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		return err
 	})
 	m.check("knows-what-was-before", func() error {
-		return m.says([]string{`retention\.ms=123456789`}, "TopicCommand", append(there, "--describe", "--topic", "earlier-7")...)
+		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand", append(there, "--describe", "--topic", "earlier-7")...)
 	})
 	m.check("follows", func() error {
-		return m.says([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(there, "describe", "--replication")...)
+		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(there, "describe", "--replication")...)
 	})
 
 	m.check("creates", func() error {
-		return m.says([]string{`Created topic led`}, "TopicCommand", append(there, "--create", "--topic", "led", "--replica-assignment", "10,10")...)
+		return m.awaitOutput([]string{`Created topic led`}, "TopicCommand", append(there, "--create", "--topic", "led", "--replica-assignment", "10,10")...)
 	})
 	m.check("creates-replicated", func() error {
-		return m.says([]string{`Created topic both`}, "TopicCommand", append(there, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
+		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand", append(there, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
 	})
 	m.check("refuses-as-kafka", func() error {
 		out, err := m.tools.run("TopicCommand", append(there, "--create", "--topic", "led", "--partitions", "1")...)
@@ -222,7 +222,7 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return m.says([]string{`(?m)^by hand$`}, "ConsoleConsumer", append(there, "--topic", "earlier-0", "--from-beginning", "--max-messages", "1", "--timeout-ms", "20000")...)
+		return m.awaitOutput([]string{`(?m)^by hand$`}, "ConsoleConsumer", append(there, "--topic", "earlier-0", "--from-beginning", "--max-messages", "1", "--timeout-ms", "20000")...)
 	})
 	m.check("replicates-both-ways", func() error {
 		if err := errors.Join(m.produce("both", 0, 0, 1000), m.produce("both", 1, 0, 1000)); err != nil {
@@ -236,7 +236,7 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return m.says([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(there, "--describe", "--topic", "both")...)
+		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(there, "--describe", "--topic", "both")...)
 	})
 	m.check("more-partitions", func() error {
 		_, err := m.tools.run("TopicCommand", append(at, "--alter", "--topic", "led", "--partitions", "4", "--replica-assignment", "10,10,10,10")...)
@@ -265,14 +265,14 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 		}
 		n := nodes[leader[1][0]-'1']
 		n.Kill()
-		if err := m.says([]string{`Created topic after`}, "TopicCommand", append(there, "--create", "--topic", "after", "--replica-assignment", "10")...); err != nil {
+		if err := m.awaitOutput([]string{`Created topic after`}, "TopicCommand", append(there, "--create", "--topic", "after", "--replica-assignment", "10")...); err != nil {
 			return err
 		}
 		return errors.Join(m.inSync("after", 0, 10, 10), m.produce("after", 0, 0, 10), n.Start(ctx))
 	})
 	m.check("killed", func() error {
-		// The Stele broker may have been the active controller, so that Kafka's leads all.
-		back := m.says([]string{`(?m)Topic: both\s+Partition: 1\s+Leader: \d+\s+Replicas: 1,10\s+Isr: (1,10|10,1)`}, "TopicCommand", append(there, "--describe", "--topic", "both")...)
+		// If the Stele broker was the killed controller, the Kafka broker now leads every partition.
+		back := m.awaitOutput([]string{`(?m)Topic: both\s+Partition: 1\s+Leader: \d+\s+Replicas: 1,10\s+Isr: (1,10|10,1)`}, "TopicCommand", append(there, "--describe", "--topic", "both")...)
 		_, _ = m.tools.run("LeaderElectionCommand", append(there, "--election-type", "PREFERRED", "--all-topic-partitions")...)
 		if err := errors.Join(back, m.inSync("both", 0, 10, 1, 10), m.inSync("both", 1, 1, 1, 10)); err != nil {
 			return err
@@ -309,8 +309,7 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	m.check("its-copy-of-the-metadata", func() error { return sameMetadata(m.tools, kafka.Data(), nodes[0].Data()) })
 }
 
-// sameMetadata has Kafka's dump tool decode the metadata logs in two directories, and wants each offset that is in both to
-// hold the same.
+// sameMetadata checks with Kafka's dump tool that two metadata logs agree at every common offset.
 func sameMetadata(tools *toolbox, kafka, stele string) error {
 	line := regexp.MustCompile(`^\| offset: (\d+) .*?(payload: .*|\{.*)$`)
 	read := func(dir string) (map[string]string, error) {
@@ -392,17 +391,17 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 	m.seeds = []string{n.Addr(), kafka.Addr()}
 	here, there := []string{"--bootstrap-server", n.Addr()}, []string{"--bootstrap-server", kafka.Addr()}
 	m.check("registered-and-unfenced", func() error {
-		return m.says([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, n.port)},
+		return m.awaitOutput([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, n.port)},
 			"ClusterTool", "list-endpoints", "--include-fenced-brokers", "--bootstrap-server", kafka.Addr())
 	})
 	m.check("knows-what-was-before", func() error {
-		return m.says([]string{`retention\.ms=123456789`}, "TopicCommand", append(here, "--describe", "--topic", "earlier-7")...)
+		return m.awaitOutput([]string{`retention\.ms=123456789`}, "TopicCommand", append(here, "--describe", "--topic", "earlier-7")...)
 	})
 	m.check("follows", func() error {
-		return m.says([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(here, "describe", "--replication")...)
+		return m.awaitOutput([]string{`(?m)^10\s+\S{22}\s+\d+\s+0\s.*Observer`}, "MetadataQuorumCommand", append(here, "describe", "--replication")...)
 	})
 	m.check("creates", func() error {
-		return m.says([]string{`Created topic both`}, "TopicCommand", append(here, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
+		return m.awaitOutput([]string{`Created topic both`}, "TopicCommand", append(here, "--create", "--topic", "both", "--replica-assignment", "10:1,1:10")...)
 	})
 	m.check("replicates-both-ways", func() error {
 		if err := errors.Join(m.produce("both", 0, 0, 1000), m.produce("both", 1, 0, 1000)); err != nil {
@@ -416,7 +415,7 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		return m.says([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(here, "--describe", "--topic", "both")...)
+		return m.awaitOutput([]string{`max\.message\.bytes=765432`}, "ConfigCommand", append(here, "--describe", "--topic", "both")...)
 	})
 	m.check("killed", func() error {
 		n.Kill()
@@ -438,7 +437,7 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 			return err
 		}
 		return errors.Join(m.inSync("both", 0, 10, 1, 10), m.produce("both", 0, 1500, 10), m.holds("both", 0, 1510),
-			m.says([]string{`Created topic after`}, "TopicCommand", append(here, "--create", "--topic", "after", "--replica-assignment", "10")...),
+			m.awaitOutput([]string{`Created topic after`}, "TopicCommand", append(here, "--create", "--topic", "after", "--replica-assignment", "10")...),
 			m.produce("after", 0, 0, 10))
 	})
 	m.check("stops-controlled", func() error {

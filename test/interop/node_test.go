@@ -40,7 +40,7 @@ func init() {
 		"admin-incremental-configs": {"its admin has no configs", errCannot.Error()},
 		"admin-delete-group-offset": {"its admin has no OffsetDelete", errCannot.Error()},
 	}
-	patient["confluent-javascript"] = map[string]bool{"rebalance-consumer": true} // as librdkafka is
+	retriesForever["confluent-javascript"] = map[string]bool{"rebalance-consumer": true} // like librdkafka
 	limits["platformatic"] = map[string]limit{
 		"write-timestamps": {"it encodes times that are over 25 days apart in a batch wrongly", "timestamp"},
 	}
@@ -49,7 +49,7 @@ func init() {
 	}
 }
 
-// nodeModules installs the JavaScript clients once and returns the folder that has them and their node.
+// nodeModules installs the JavaScript clients and Node.js once and returns their directory.
 var nodeModules = sync.OnceValues(func() (string, error) {
 	cmd := exec.Command("node/resolve.sh")
 	cmd.Stderr = clientLog("node-resolve")
@@ -73,9 +73,8 @@ func newJavaScript(addr, label, file string, protocols ...string) (*driver, erro
 	return d, d.start(filepath.Join(modules, "node_modules/node-here/bin/node"), "node/driver.mjs", modules, file)
 }
 
-// seenBy has records as a client is able to show them: kafkajs and confluent-javascript keep a record's headers in an
-// object, where headers of one name stand together, and the latter shows a null header as an empty one. What the
-// others are given to read is not changed.
+// seenBy adapts expected records to a client's API. kafkajs and confluent-javascript group headers by name, and the
+// latter returns null header values as empty.
 func seenBy(c client, records []record) []record {
 	if c.name() != "kafkajs" && c.name() != "confluent-javascript" {
 		return records

@@ -22,7 +22,7 @@ func init() {
 	limits["confluent-kafka-pypi"] = map[string]limit{
 		"admin-delete-group-offset": {"confluent-kafka has no OffsetDelete", errCannot.Error()},
 	}
-	patient["confluent-kafka-pypi"] = map[string]bool{"rebalance-consumer": true}
+	retriesForever["confluent-kafka-pypi"] = map[string]bool{"rebalance-consumer": true}
 	limits["kafka-python"] = map[string]limit{
 		"rebalance-consumer":  {"kafka-python knows classic groups only", errCannot.Error()},
 		"write-both-null":     {"kafka-python refuses a record without key and value", "Need at least one: key or value"},
@@ -38,7 +38,7 @@ func init() {
 	}
 }
 
-// pythonEnv is the virtual environment with the clients that PyPI has and Debian has not, or not as new.
+// pythonEnv creates the virtual environment with the PyPI clients once.
 var pythonEnv = sync.OnceValues(func() (string, error) {
 	cmd := exec.Command("python/venv.sh")
 	cmd.Stderr = clientLog("python-venv")

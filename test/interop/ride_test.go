@@ -23,17 +23,17 @@ import (
 
 const ridePartitions = 3
 
-// rider is one client library at work on a topic of its name: a producer that sends 0, 1, 2, ... to the partitions in turn,
-// and a group of one member for each protocol.
-type rider struct {
+// clientLoad is one client library's workload on its own topic: a producer that sends 0, 1, 2, ... round-robin, and a
+// single-member group per protocol.
+type clientLoad struct {
 	name    string
 	members map[string]member
 	end     func() (acknowledged int, err error)
 }
 
-func (d *driver) ride(ctx context.Context) (rider, error) {
-	r := rider{name: d.label, members: map[string]member{}, end: func() (int, error) {
-		a, err := d.ask(ctx, request{Op: "end-stream"})
+func (d *driver) ride(ctx context.Context) (clientLoad, error) {
+	r := clientLoad{name: d.label, members: map[string]member{}, end: func() (int, error) {
+		a, err := d.roundTrip(ctx, request{Op: "end-stream"})
 		return a.Count, err
 	}}
 	for protocol := range d.protocols {
@@ -48,9 +48,9 @@ func (d *driver) ride(ctx context.Context) (rider, error) {
 	return r, err
 }
 
-// dialPatiently reports a refused connection as a closed one, which franz-go retries. Else it gives up a heartbeat, and with
-// it the session, when it happens to ask a dead node for the coordinator twice in a row: as a broker, and as its seed.
-func dialPatiently(ctx context.Context, network, addr string) (net.Conn, error) {
+// dialRetriable reports a refused connection as a closed one, which franz-go retries. Otherwise franz-go abandons its
+// session if two consecutive FindCoordinator attempts hit a dead node, once as a broker and once as a seed.
+func dialRetriable(ctx context.Context, network, addr string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		err = &net.OpError{Op: "dial", Net: network, Err: net.ErrClosed}
@@ -58,14 +58,14 @@ func dialPatiently(ctx context.Context, network, addr string) (net.Conn, error) 
 	return conn, err
 }
 
-func (f franz) ride(ctx context.Context) (rider, error) {
-	m, err := f.joinWith(f.name(), f.name(), "classic", kgo.Dialer(dialPatiently))
+func (f franz) ride(ctx context.Context) (clientLoad, error) {
+	m, err := f.joinWith(f.name(), f.name(), "classic", kgo.Dialer(dialRetriable))
 	if err != nil {
-		return rider{}, err
+		return clientLoad{}, err
 	}
 	cl, err := kgo.NewClient(kgo.SeedBrokers(f.addr), kgo.DefaultProduceTopic(f.name()), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
-		return rider{}, err
+		return clientLoad{}, err
 	}
 	sending, stop := context.WithCancel(ctx)
 	var sender sync.WaitGroup
@@ -77,7 +77,7 @@ func (f franz) ride(ctx context.Context) (rider, error) {
 			sent++
 		}
 	})
-	return rider{name: f.name(), members: map[string]member{"classic": m}, end: func() (int, error) {
+	return clientLoad{name: f.name(), members: map[string]member{"classic": m}, end: func() (int, error) {
 		stop()
 		sender.Wait()
 		err := cl.Flush(ctx)
@@ -86,7 +86,7 @@ func (f franz) ride(ctx context.Context) (rider, error) {
 	}}, nil
 }
 
-// numbered is how far a member has read each partition, or the first record that is not the next of its partition.
+// numbered returns a member's position in each partition, or an error for the first out-of-sequence record.
 func numbered(m member) (next [ridePartitions]int64, err error) {
 	records, err := m.records()
 	for _, r := range records {
@@ -99,7 +99,7 @@ func numbered(m member) (next [ridePartitions]int64, err error) {
 }
 
 // reaches waits until every member has read each partition up to an offset.
-func (r rider) reaches(ctx context.Context, end func(partition int) int64) error {
+func (r clientLoad) reaches(ctx context.Context, end func(partition int) int64) error {
 	ctx, cancel := context.WithTimeout(ctx, 90*time.Second)
 	defer cancel()
 	for protocol, m := range r.members {
@@ -121,8 +121,8 @@ func (r rider) reaches(ctx context.Context, end func(partition int) int64) error
 	return nil
 }
 
-// finish ends the producer: its members must get exactly what was acknowledged.
-func (r rider) finish(ctx context.Context) (int, error) {
+// finish stops the producer and checks that the members consumed exactly the acknowledged records.
+func (r clientLoad) finish(ctx context.Context) (int, error) {
 	count, err := r.end()
 	err = errors.Join(err, r.reaches(ctx, func(p int) int64 { return int64((count + ridePartitions - 1 - p) / ridePartitions) }))
 	for protocol, m := range r.members {
@@ -139,7 +139,7 @@ type ride struct {
 	ctx       context.Context
 	bootstrap string
 	admin     *kadm.Client
-	riders    []rider
+	riders    []clientLoad
 }
 
 func (x *ride) must(err error) {
@@ -188,10 +188,9 @@ func (x *ride) restart(n *stele) {
 	}))
 }
 
-// TestClientsRideThrough: producers and groups of Java, librdkafka and franz-go, with their default retries, work through a
-// rolling restart, elections, a kill -9, and reassignments that take every partition off a broker and back, those of the
-// coordinators too. None sees an error, and every group gets every record once, in order. See dialPatiently for the
-// one exception to the defaults.
+// TestClientsRideThrough: Java, librdkafka and franz-go clients with default retries survive a rolling restart,
+// elections, kill -9, and reassignment of all partitions, including the coordinators'. They see no error and consume
+// every record once, in order. dialRetriable is the only change to the defaults.
 func TestClientsRideThrough(t *testing.T) {
 	if onKafka() {
 		t.Skip("three nodes of Stele")
@@ -212,7 +211,7 @@ func TestClientsRideThrough(t *testing.T) {
 	defer librdkafka.close()
 	goClient := franz{nodes[0].Addr()}
 	x.stele("topic", "create", java.name(), librdkafka.name(), goClient.name(), "--partitions", fmt.Sprint(ridePartitions), "--replication-factor", "3")
-	for _, start := range []func(context.Context) (rider, error){java.ride, librdkafka.ride, goClient.ride} {
+	for _, start := range []func(context.Context) (clientLoad, error){java.ride, librdkafka.ride, goClient.ride} {
 		r, err := start(ctx)
 		x.must(err)
 		x.riders = append(x.riders, r)

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# make interop: other people's clients and Apache Kafka's own tools against a running Stele.
+# make interop: runs third-party clients and Apache Kafka's tools against Stele.
 #
 #   test/interop/run.sh [go test arguments]
 #
-# STELE_INTEROP_TARGET=kafka runs the same tests against Apache Kafka itself, which shows that the tests are
-# right before they judge anything else.
+# STELE_INTEROP_TARGET=kafka runs the same tests against Apache Kafka, to validate the tests.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")"

@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// coordinatorSteps are asked of what stageGroups and stageTransactions leave behind. Rows of these tools have no order.
+// coordinatorSteps returns the commands run after stageGroups and stageTransactions. Their output rows are unordered.
 func coordinatorSteps() []toolStep {
 	age := regexp.MustCompile(`TIME \d+ (t-|None)|TIME \d+ ?$`) // milliseconds since a transaction began
 	step := func(tool, args string) toolStep {
@@ -53,7 +53,7 @@ func coordinatorSteps() []toolStep {
 	}
 }
 
-// stageTransactions leaves transactional ids in the states that they are named for.
+// stageTransactions creates transactional IDs named after their states.
 func stageTransactions(ctx context.Context, t *testing.T, addr string) error {
 	for _, id := range []string{"idle", "committed", "aborted", "open"} {
 		cl, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.TransactionalID(id), kgo.TransactionTimeout(10*time.Minute), kgo.RecordPartitioner(kgo.ManualPartitioner()))
@@ -80,8 +80,7 @@ func stageTransactions(ctx context.Context, t *testing.T, addr string) error {
 	return nil
 }
 
-// stageGroups leaves groups of the consumer protocol in the states that they are named for. Their members are spoken for by
-// hand, so that they stay where they are.
+// stageGroups creates KIP-848 groups named after their states. It uses raw requests so that the states do not advance.
 func stageGroups(ctx context.Context, addr string) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {
@@ -118,9 +117,9 @@ func stageGroups(ctx context.Context, addr string) error {
 	return nil
 }
 
-// TestCoordinatorToolsMeanTheSame: ConsumerGroupCommand and TransactionsCommand say and do the same on a node of Stele and on
-// one of Apache Kafka, of groups of the consumer protocol and of transactions in each state.
-func TestCoordinatorToolsMeanTheSame(t *testing.T) {
+// TestCoordinatorToolsMatchKafka: ConsumerGroupCommand and TransactionsCommand behave the same on Stele and Kafka for
+// KIP-848 groups and transactions in each state.
+func TestCoordinatorToolsMatchKafka(t *testing.T) {
 	settings := []string{
 		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1", "group.consumer.assignment.interval.ms=0", "group.consumer.assignor.offload.enable=false",
 		"group.consumer.max.session.timeout.ms=600000", "group.consumer.session.timeout.ms=600000",
@@ -137,15 +136,15 @@ func TestCoordinatorToolsMeanTheSame(t *testing.T) {
 		t.Fatal(err)
 	}
 	say := func(n target) map[string]string {
-		c := &three{nodes: [3]target{n, n, n}, tools: tools, said: map[string]string{}} // one node in all three places
+		c := &threeNodes{nodes: [3]target{n, n, n}, tools: tools, output: map[string]string{}} // a single node
 		if err := errors.Join(createTopic(ctx, n.Addr(), "t", 4, nil), stageTransactions(ctx, t, n.Addr()), stageGroups(ctx, n.Addr()), c.do(ctx, nil, steps)); err != nil {
 			t.Fatalf("%T: %v", n, err)
 		}
-		return c.said
+		return c.output
 	}
 	got, want := say(ours), say(kafka)
 	for _, s := range steps {
-		same := got[s.name] == want[s.name] && !strings.HasPrefix(want[s.name], "(") // do's remark on an unexpected exit status
+		same := got[s.name] == want[s.name] && !strings.HasPrefix(want[s.name], "(") // "(" marks an unexpected exit status
 		if results.add("kafka-tools", "same-"+s.name, same); !same {
 			t.Errorf("%s:\n--- Apache Kafka\n%s\n--- Stele\n%s", s.name, want[s.name], got[s.name])
 		}

@@ -30,16 +30,16 @@ import (
 // sameClusterID is the cluster id of both clusters.
 const sameClusterID = "c3RlbGUtYW5kLWthZmthQQ"
 
-// three is a cluster of three nodes with the ids 1 to 3, of either kind.
-type three struct {
-	nodes [3]target
-	tools *toolbox
-	said  map[string]string // by the name of the step: status and normalised output
-	marks int               // how often caughtUp has left its mark
+// threeNodes is a Stele or Kafka cluster with node IDs 1 to 3.
+type threeNodes struct {
+	nodes  [3]target
+	tools  *toolbox
+	output map[string]string // status and normalized output, by step name
+	marks  int               // number of caughtUp calls
 }
 
 // bootstrap is the addresses of the nodes that run.
-func (c *three) bootstrap() string {
+func (c *threeNodes) bootstrap() string {
 	var all []string
 	for _, n := range c.nodes {
 		if n.Pid() != 0 {
@@ -49,11 +49,11 @@ func (c *three) bootstrap() string {
 	return strings.Join(slices.Compact(all), ",")
 }
 
-// newThree makes the nodes of a cluster, not started, each with the same settings.
-func newThree(ctx context.Context, t *testing.T, kafka bool, more ...string) (*three, error) {
+// newThreeNodes configures a cluster without starting it.
+func newThreeNodes(ctx context.Context, t *testing.T, kafka bool, more ...string) (*threeNodes, error) {
 	settings := []string{"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=0",
 		"broker.heartbeat.interval.ms=500", "auto.leader.rebalance.enable=false"}
-	c := &three{tools: newToolbox(t), said: map[string]string{}}
+	c := &threeNodes{tools: newToolbox(t), output: map[string]string{}}
 	var voters []string
 	var foreign [3]*reference.Node
 	for i := range c.nodes {
@@ -85,8 +85,8 @@ func newThree(ctx context.Context, t *testing.T, kafka bool, more ...string) (*t
 	})
 }
 
-// each does something with all nodes at once.
-func (c *three) each(do func(i int, n target) error) error {
+// each calls do for all nodes in parallel.
+func (c *threeNodes) each(do func(i int, n target) error) error {
 	var all sync.WaitGroup
 	var errs [3]error
 	for i, n := range c.nodes {
@@ -97,7 +97,7 @@ func (c *three) each(do func(i int, n target) error) error {
 }
 
 // settled waits until every partition of a topic has the wanted replicas in sync and a leader among them.
-func (c *three) settled(ctx context.Context, topic string, isr ...int32) error {
+func (c *threeNodes) settled(ctx context.Context, topic string, isr ...int32) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(c.bootstrap(), ",")...), kgo.MetadataMinAge(50*time.Millisecond))
 	if err != nil {
 		return err
@@ -127,9 +127,9 @@ func (c *three) settled(ctx context.Context, topic string, isr ...int32) error {
 // markName is the client id whose quota caughtUp changes.
 const markName = "caught-up"
 
-// caughtUp waits until each seed broker of the client has applied all that the controller had decided before the call, so
-// that it does not matter which of them a tool asks. It makes one more change, and waits for each to show that.
-func (c *three) caughtUp(ctx context.Context, cl *kgo.Client) error {
+// caughtUp waits until every seed broker has applied all metadata committed before the call. It changes a quota and
+// waits for each broker to report it.
+func (c *threeNodes) caughtUp(ctx context.Context, cl *kgo.Client) error {
 	c.marks++
 	mark := kadm.AlterClientQuotaEntry{Entity: kadm.ClientQuotaEntity{{Type: "client-id", Name: new(markName)}},
 		Ops: []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: float64(c.marks)}}}
@@ -164,8 +164,8 @@ var (
 	nodeAddress = regexp.MustCompile(`127\.0\.0\.1[: ]+\d+`)
 )
 
-// normal takes out of a tool's output what two clusters cannot have in common: ports, ids that are drawn, moments.
-func (c *three) normal(text string) string {
+// normalize removes ports, random IDs and timestamps from a tool's output.
+func (c *threeNodes) normalize(text string) string {
 	text = traceLine.ReplaceAllString(text+"\n", "")
 	text = strings.ReplaceAll(text, sameClusterID, "CLUSTER")
 	for i, n := range c.nodes {
@@ -183,7 +183,7 @@ func (c *three) normal(text string) string {
 		}
 		return found
 	})
-	// What went wrong is compared, not how it is put.
+	// Compare error types, not their messages.
 	text = wording.ReplaceAllString(text, "$1")
 	text = inSyncList.ReplaceAllStringFunc(text, func(found string) string {
 		ids := strings.Split(strings.TrimPrefix(found, "Isr: "), ",")
@@ -195,13 +195,13 @@ func (c *three) normal(text string) string {
 	return strings.TrimSpace(spaces.ReplaceAllString(text, " "))
 }
 
-// toolStep is one command. In its arguments BOOTSTRAP, CONTROLLERS and FILE-x stand for what each cluster has in their place.
+// toolStep is one command. BOOTSTRAP, CONTROLLERS and FILE-x in its arguments are replaced per cluster.
 type toolStep struct {
 	name, tool, args string
-	// ignore takes out of both outputs what may differ, and why is said where it is used.
+	// ignore removes expected differences from both outputs.
 	ignore func(string) string
-	fails  bool // the tool's exit status is not 0: a check that both do not fail for a reason of the test's own
-	// wait repeats the command until its output matches: what it shows comes a little after what was done before.
+	fails  bool // a nonzero exit status is expected
+	// wait, if set, reruns the command until its output matches this expression.
 	wait string
 }
 
@@ -220,8 +220,8 @@ func only(expression string) func(string) string {
 	}
 }
 
-// do runs steps and keeps what they say.
-func (c *three) do(ctx context.Context, files map[string]string, steps []toolStep) error {
+// do runs steps and records their output.
+func (c *threeNodes) do(ctx context.Context, files map[string]string, steps []toolStep) error {
 	var controllers []string
 	for _, n := range c.nodes {
 		controllers = append(controllers, n.ControllerAddr())
@@ -258,7 +258,7 @@ func (c *three) do(ctx context.Context, files map[string]string, steps []toolSte
 		if late != nil {
 			return late
 		}
-		text := c.normal(out)
+		text := c.normalize(out)
 		if s.ignore != nil {
 			text = s.ignore(text)
 		}
@@ -268,12 +268,12 @@ func (c *three) do(ctx context.Context, files map[string]string, steps []toolSte
 		case !s.fails && err != nil:
 			text = "(failed, although it should not)\n" + text
 		}
-		c.said[s.name] = text
+		c.output[s.name] = text
 	}
 	return nil
 }
 
-// healthy is what is asked of three nodes of which all are there.
+// healthy holds the steps run with all nodes up.
 var healthy = []toolStep{
 	{name: "create", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic a --replica-assignment 1:2:3,2:3:1,3:1:2 --config retention.ms=123456 --config cleanup.policy=compact,delete"},
 	{name: "create-again", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic a --partitions 1", fails: true},
@@ -345,7 +345,7 @@ var healthy = []toolStep{
 	{name: "features-future", tool: "FeatureCommand", args: "--bootstrap-server BOOTSTRAP upgrade --metadata 5.9", fails: true, ignore: only(`5\.9`)},
 	{name: "features-dry-run", tool: "FeatureCommand", args: "--bootstrap-server BOOTSTRAP upgrade --feature metadata.version=33 --dry-run"},
 
-	// Who leads, since when and how far the log goes is each cluster's own affair; static voters have no directory ids in Kafka.
+	// The leader, epoch and offsets differ between clusters, and Kafka's static voters have no directory IDs.
 	{name: "quorum-status", tool: "MetadataQuorumCommand", args: "--bootstrap-server BOOTSTRAP describe --status", wait: `MaxFollowerLag:\s+0`, ignore: quorumText},
 	{name: "quorum-status-at-controllers", tool: "MetadataQuorumCommand", args: "--bootstrap-controller CONTROLLERS describe --status", wait: `MaxFollowerLag:\s+0`, ignore: quorumText},
 	{name: "quorum-replication", tool: "MetadataQuorumCommand", args: "--bootstrap-server BOOTSTRAP describe --replication", wait: `(?s)Follower.*Follower`, ignore: func(text string) string {
@@ -359,7 +359,7 @@ var healthy = []toolStep{
 	{name: "unregister-unknown", tool: "ClusterTool", args: "unregister --id 9 --bootstrap-server BOOTSTRAP", fails: true},
 
 	{name: "reassign", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file PLAN --execute", ignore: func(text string) string {
-		// The assignment of before is printed from a set.
+		// The previous assignment is printed in no fixed order.
 		return only(`Successfully|Current`)(text)
 	}},
 	{name: "reassign-done", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --list", wait: `No partition reassignments`},
@@ -375,7 +375,7 @@ var throttled = []toolStep{
 	{name: "heavy-create", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic heavy --replica-assignment 1 --config min.insync.replicas=1"},
 	{name: "heavy-fill", tool: "ProducerPerformance", args: "--bootstrap-server BOOTSTRAP --topic heavy --num-records 300 --record-size 100000 --throughput -1 --command-property acks=1",
 		ignore: only(`Exception`)},
-	// The proposal is drawn, unless there is one broker to choose from.
+	// The proposal is random unless there is only one candidate broker.
 	{name: "heavy-generate", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --generate --topics-to-move-json-file TOPICS --broker-list 2"},
 	{name: "heavy-not-begun", tool: "ReassignPartitionsCommand", args: heavyPlan + "--verify --preserve-throttles"},
 	{name: "heavy-fixed-factor", tool: "ReassignPartitionsCommand", args: "--bootstrap-server BOOTSTRAP --reassignment-json-file WIDER --execute --disallow-replication-factor-change",
@@ -399,15 +399,15 @@ var throttled = []toolStep{
 
 const heavyPlan = "--bootstrap-server BOOTSTRAP --reassignment-json-file HEAVY "
 
-// quorumText keeps of the quorum's status which fields there are and who votes and observes.
+// quorumText reduces the quorum status to its field names, voters and observers.
 func quorumText(text string) string {
 	text = regexp.MustCompile(`"directoryId": "ID",? ?`).ReplaceAllString(text, "")
 	text = regexp.MustCompile(`(LeaderId|LeaderEpoch|HighWatermark|MaxFollowerLagTimeMs): -?\d+`).ReplaceAllString(text, "$1: N")
 	return strings.ReplaceAll(text, ", }", "}")
 }
 
-// wounded is what is asked while node 3 is dead, and known to be.
-var wounded = []toolStep{
+// degraded holds the steps run while node 3 is down and fenced.
+var degraded = []toolStep{
 	{name: "dead-endpoints", tool: "ClusterTool", args: "list-endpoints --bootstrap-server BOOTSTRAP"},
 	{name: "dead-endpoints-fenced", tool: "ClusterTool", args: "list-endpoints --include-fenced-brokers --bootstrap-server BOOTSTRAP", wait: ` fenced`},
 	{name: "dead-describe", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic a"},
@@ -426,7 +426,7 @@ var wounded = []toolStep{
 	}},
 }
 
-// healed is what is asked when it is back.
+// healed holds the steps run after node 3 returns.
 var healed = []toolStep{
 	{name: "back-describe", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --topic a"},
 	{name: "back-under-replicated", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --describe --under-replicated-partitions"},
@@ -435,10 +435,9 @@ var healed = []toolStep{
 	{name: "back-endpoints", tool: "ClusterTool", args: "list-endpoints --bootstrap-server BOOTSTRAP"},
 }
 
-// TestToolsMeanTheSame runs Apache Kafka's tools against three nodes of Stele and three of Apache Kafka, with the same
-// arguments, through the death of a node and its return: what they say, and what the metadata log holds afterwards, is the
-// same but for what is drawn or measured.
-func TestToolsMeanTheSame(t *testing.T) {
+// TestToolsMatchKafka runs the same Kafka tool commands against Stele and Kafka clusters, through a node failure and
+// recovery. Output and metadata logs must match except for random and measured values.
+func TestToolsMatchKafka(t *testing.T) {
 	if onKafka() {
 		t.Skip("both clusters are there anyway")
 	}
@@ -462,14 +461,14 @@ func TestToolsMeanTheSame(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	said, err := bothSay(ctx, t, files)
+	output, err := runOnBoth(ctx, t, files)
 	if err != nil {
 		t.Error(err)
 		results.add("kafka-tools", "same-meaning", false)
 		return
 	}
-	for _, name := range slices.Sorted(maps.Keys(said[1])) {
-		stele, kafka := said[0][name], said[1][name]
+	for _, name := range slices.Sorted(maps.Keys(output[1])) {
+		stele, kafka := output[0][name], output[1][name]
 		results.add("kafka-tools", "same-"+name, stele == kafka)
 		if strings.HasPrefix(kafka, "(") {
 			t.Errorf("%s: Apache Kafka itself: %s", name, kafka)
@@ -478,36 +477,35 @@ func TestToolsMeanTheSame(t *testing.T) {
 			t.Errorf("%s:\n--- Apache Kafka\n%s\n--- Stele\n%s", name, kafka, stele)
 		}
 	}
-	if steps := len(slices.Concat(healthy, throttled, wounded, healed)); len(said[1]) <= steps {
-		t.Errorf("%d outputs of %d steps and the metadata log", len(said[1]), steps)
+	if steps := len(slices.Concat(healthy, throttled, degraded, healed)); len(output[1]) <= steps {
+		t.Errorf("%d outputs of %d steps and the metadata log", len(output[1]), steps)
 	}
-	t.Logf("%d outputs compared", len(said[1]))
+	t.Logf("%d outputs compared", len(output[1]))
 }
 
-// bothSay runs every step against three nodes of Stele and three of Apache Kafka, at the same time, and gives what the tools
-// said of the one and of the other.
-func bothSay(ctx context.Context, t *testing.T, files map[string]string) (said [2]map[string]string, err error) {
-	var clusters [2]*three
+// runOnBoth runs all steps on a Stele and a Kafka cluster in parallel and returns both outputs.
+func runOnBoth(ctx context.Context, t *testing.T, files map[string]string) (output [2]map[string]string, err error) {
+	var clusters [2]*threeNodes
 	var errs [2]error
 	var both sync.WaitGroup
 	for i, kind := range []string{"Stele", "Apache Kafka"} {
-		c, err := newThree(ctx, t, i == 1)
+		c, err := newThreeNodes(ctx, t, i == 1)
 		if err != nil {
 			t.Fatal(err)
 		}
 		clusters[i] = c
 		both.Go(func() {
-			if err := c.live(ctx, files); err != nil {
+			if err := c.runAll(ctx, files); err != nil {
 				errs[i] = fmt.Errorf("three nodes of %s: %w", kind, err)
 			}
 		})
 	}
 	both.Wait()
-	return [2]map[string]string{clusters[0].said, clusters[1].said}, errors.Join(errs[:]...)
+	return [2]map[string]string{clusters[0].output, clusters[1].output}, errors.Join(errs[:]...)
 }
 
-// live takes a cluster from its start to its end.
-func (c *three) live(ctx context.Context, files map[string]string) error {
+// runAll starts the cluster, runs all steps and kills it.
+func (c *threeNodes) runAll(ctx context.Context, files map[string]string) error {
 	start := func(_ int, n target) error {
 		limited, cancel := context.WithTimeout(ctx, 3*time.Minute)
 		defer cancel()
@@ -523,7 +521,7 @@ func (c *three) live(ctx context.Context, files map[string]string) error {
 	if err := c.settled(ctx, "a", 1, 2); err != nil {
 		return err
 	}
-	if err := c.do(ctx, files, wounded); err != nil {
+	if err := c.do(ctx, files, degraded); err != nil {
 		return err
 	}
 	if err := c.leaderless(ctx); err != nil {
@@ -540,16 +538,16 @@ func (c *three) live(ctx context.Context, files map[string]string) error {
 	if err := c.do(ctx, files, healed); err != nil {
 		return err
 	}
-	// No clean stop: the last node of Kafka's would wait minutes for a quorum to let it go.
+	// Kill the nodes: in a clean shutdown the last Kafka node would wait minutes for a quorum.
 	for _, n := range c.nodes {
 		n.Kill()
 	}
 	return c.dump()
 }
 
-// leaderless gives node 1 a replica of a partition that only the dead node could lead, and keeps what it answers a consumer
-// (E-055): before KIP-392 an error, since then what it has.
-func (c *three) leaderless(ctx context.Context) error {
+// leaderless records node 1's responses to consumer fetches of a leaderless partition (E-055): an error in versions
+// before KIP-392, and its local data since.
+func (c *threeNodes) leaderless(ctx context.Context) error {
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(c.nodes[0].Addr()))
 	if err != nil {
 		return err
@@ -577,14 +575,13 @@ func (c *three) leaderless(ctx context.Context) error {
 	if err := eventually(limited, func() error { return fetch(11) }); err != nil {
 		return fmt.Errorf("a fetch from a replica without a leader: %w", err)
 	}
-	c.said["leaderless-fetch-v10"] = fmt.Sprint(fetch(10))
+	c.output["leaderless-fetch-v10"] = fmt.Sprint(fetch(10))
 	_, err = admin.DeleteTopic(ctx, "orphan")
 	return err
 }
 
-// dump has the dump tool decode the metadata log of the first node, and keeps what was written of topics, their partitions,
-// configs and quotas.
-func (c *three) dump() error {
+// dump records the topic, partition, config and quota records in the first node's metadata log.
+func (c *threeNodes) dump() error {
 	found, err := filepath.Glob(filepath.Join(c.nodes[0].Data(), "__cluster_metadata-0", "*.log"))
 	if err != nil {
 		return err
@@ -600,19 +597,19 @@ func (c *three) dump() error {
 		if match == nil || strings.Contains(line, "__consumer_offsets") || strings.Contains(line, markName) {
 			continue
 		}
-		kinds[match[1]] = append(kinds[match[1]], c.normal(match[0]))
+		kinds[match[1]] = append(kinds[match[1]], c.normalize(match[0]))
 	}
 	for _, kind := range []string{"TOPIC_RECORD", "PARTITION_RECORD", "CONFIG_RECORD", "CLIENT_QUOTA_RECORD", "REMOVE_TOPIC_RECORD"} {
 		slices.Sort(kinds[kind]) // the records of one request have no order
-		c.said["dump-"+kind] = strings.Join(kinds[kind], "\n")
+		c.output["dump-"+kind] = strings.Join(kinds[kind], "\n")
 	}
-	// Of brokers and features the log says more often how often they came and changed than what.
+	// The number of these records depends on timing.
 	for _, kind := range []string{"REGISTER_BROKER_RECORD", "REGISTER_CONTROLLER_RECORD", "FEATURE_LEVEL_RECORD", "PARTITION_CHANGE_RECORD"} {
 		versions := map[string]bool{}
 		for _, text := range kinds[kind] {
 			versions[text[:strings.Index(text, `,"data"`)]] = true
 		}
-		c.said["dump-"+kind] = strings.Join(slices.Sorted(maps.Keys(versions)), "\n")
+		c.output["dump-"+kind] = strings.Join(slices.Sorted(maps.Keys(versions)), "\n")
 	}
 	return nil
 }

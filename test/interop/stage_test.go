@@ -25,10 +25,10 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// stagePatience bounds each wait on a stage; three JVMs on a loaded machine need much of it.
-const stagePatience = 2 * time.Minute
+// stageTimeout bounds each wait. It allows for three JVMs on a loaded machine.
+const stageTimeout = 2 * time.Minute
 
-// stage is a cluster to which things are done that make consumers jump. On three nodes its topics live on 1 and 2, and
+// stage is a cluster for scenarios that reset consumer positions. With three nodes, topics are on nodes 1 and 2, and
 // node 3 is never killed.
 type stage struct {
 	t         *testing.T
@@ -37,7 +37,7 @@ type stage struct {
 	client    *kgo.Client
 	admin     *kadm.Client
 	written   int           // records so far: each has its number as its value
-	skew      time.Duration // of the timestamps that write gives
+	skew      time.Duration // added to record timestamps
 }
 
 var promptRetention = []string{"log.retention.check.interval.ms=200", "log.initial.task.delay.ms=0"}
@@ -53,15 +53,15 @@ func newStage(t *testing.T, nodes ...target) *stage {
 }
 
 func stageOfThree(t *testing.T, kafka bool) *stage {
-	c, err := newThree(t.Context(), t, kafka, append([]string{"min.insync.replicas=1", "broker.session.timeout.ms=5000"}, promptRetention...)...)
+	c, err := newThreeNodes(t.Context(), t, kafka, append([]string{"min.insync.replicas=1", "broker.session.timeout.ms=5000"}, promptRetention...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	s := newStage(t, c.nodes[:]...)
-	_, err = harness.Binary() // not on the time that a start may take
+	_, err = harness.Binary() // build outside the startup timeout
 	s.must(err)
-	s.must(c.each(func(_ int, n target) error { return n.Start(s.patient()) }))
-	s.until("a coordinator", func(ctx context.Context) error { // its topic can only be made while all three are there
+	s.must(c.each(func(_ int, n target) error { return n.Start(s.timeoutContext()) }))
+	s.until("a coordinator", func(ctx context.Context) error { // __consumer_offsets needs all three nodes
 		_, err := s.admin.FetchOffsets(ctx, "any")
 		return err
 	})
@@ -76,7 +76,7 @@ func (s *stage) connect(opts ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// reconnect takes a client that remembers no topic ids and no sequence numbers.
+// reconnect replaces the client to drop cached topic IDs and sequence numbers.
 func (s *stage) reconnect() {
 	s.client = s.connect(kgo.ClientID("ops"))
 	s.admin = kadm.NewClient(s.client)
@@ -89,16 +89,16 @@ func (s *stage) must(err error) {
 	}
 }
 
-func (s *stage) patient() context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), stagePatience)
+func (s *stage) timeoutContext() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), stageTimeout)
 	s.t.Cleanup(cancel)
 	return ctx
 }
 
-// until tries something until it works.
+// until retries try until it succeeds.
 func (s *stage) until(what string, try func(context.Context) error) {
 	s.t.Helper()
-	ctx := s.patient()
+	ctx := s.timeoutContext()
 	err := eventually(ctx, func() error {
 		once, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
@@ -135,7 +135,7 @@ func (s *stage) create(topic string, partitions int32) {
 // recreate deletes a topic and makes one of the same name, of one partition.
 func (s *stage) recreate(topic string) {
 	s.t.Helper()
-	_, err := s.admin.DeleteTopic(s.patient(), topic)
+	_, err := s.admin.DeleteTopic(s.timeoutContext(), topic)
 	s.must(err)
 	s.atEveryBroker("the deletion", func(t kmsg.MetadataResponseTopic) bool { return *t.Topic != topic })
 	s.create(topic, 1)
@@ -150,7 +150,7 @@ func (s *stage) write(topic string, partition int32, n int) (last *kgo.Record) {
 		last = &kgo.Record{Topic: topic, Partition: partition, Value: fmt.Append(nil, s.written), Timestamp: time.Now().Add(s.skew)}
 		records, s.written = append(records, last), s.written+1
 	}
-	s.must(s.client.ProduceSync(s.patient(), records...).FirstErr())
+	s.must(s.client.ProduceSync(s.timeoutContext(), records...).FirstErr())
 	return last
 }
 
@@ -172,7 +172,7 @@ func (s *stage) deleteBelow(topic string, partition int32, offset int64) {
 // retainAnHour shortens a topic's retention, and waits until its log starts at an offset.
 func (s *stage) retainAnHour(topic string, start int64) {
 	s.t.Helper()
-	_, err := s.admin.AlterTopicConfigs(s.patient(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("3600000")}}, topic)
+	_, err := s.admin.AlterTopicConfigs(s.timeoutContext(), []kadm.AlterConfig{{Name: "retention.ms", Value: new("3600000")}}, topic)
 	s.must(err)
 	s.until("retention", func(ctx context.Context) error {
 		starts, err := s.admin.ListStartOffsets(ctx, topic)
@@ -180,7 +180,7 @@ func (s *stage) retainAnHour(topic string, start int64) {
 	})
 }
 
-// atEveryBroker waits until something holds of all topics, in the metadata of each broker that runs.
+// atEveryBroker waits until holds is true for every topic on every running broker.
 func (s *stage) atEveryBroker(what string, holds func(kmsg.MetadataResponseTopic) bool) {
 	s.t.Helper()
 	for i, seed := range s.client.SeedBrokers() {
@@ -202,7 +202,7 @@ func (s *stage) atEveryBroker(what string, holds func(kmsg.MetadataResponseTopic
 	}
 }
 
-// settled says whether a topic is led, and has just those of its replicas in sync that run.
+// settled reports whether each partition has a leader and an ISR of exactly its running replicas.
 func (s *stage) settled(t kmsg.MetadataResponseTopic) bool {
 	for _, p := range t.Partitions {
 		for _, id := range p.Replicas {
@@ -225,7 +225,7 @@ func (s *stage) kill(id int) {
 // start starts a node again and waits until it is in sync.
 func (s *stage) start(id int) {
 	s.t.Helper()
-	s.must(s.nodes[id-1].Start(s.patient()))
+	s.must(s.nodes[id-1].Start(s.timeoutContext()))
 	s.atEveryBroker("all replicas in sync", s.settled)
 }
 
@@ -233,27 +233,27 @@ func (s *stage) start(id int) {
 func (s *stage) electUncleanly(id int) {
 	s.t.Helper()
 	s.nodes[2-id].Kill()
-	s.must(s.nodes[id-1].Start(s.patient()))
-	ctx := s.patient()
+	s.must(s.nodes[id-1].Start(s.timeoutContext()))
+	ctx := s.timeoutContext()
 	s.atEveryBroker("an unclean election", func(t kmsg.MetadataResponseTopic) bool {
 		if slices.ContainsFunc(t.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader < 0 }) {
-			_, _ = s.admin.ElectLeaders(ctx, kadm.ElectLiveReplica, nil) // asked again until it shows
+			_, _ = s.admin.ElectLeaders(ctx, kadm.ElectLiveReplica, nil) // retried until the leader changes
 		}
 		return s.settled(t)
 	})
 	s.reconnect()
 }
 
-// says runs a command of stele until what it prints has all the words and took under two seconds, and returns the
-// command with its output. More than one try is for a loaded machine.
-func (s *stage) says(command string, words ...string) (transcript string) {
+// awaitOutput reruns a stele command until it prints all the words within two seconds, and returns the transcript. The
+// retries allow for a loaded machine.
+func (s *stage) awaitOutput(command string, words ...string) (transcript string) {
 	s.t.Helper()
 	s.until("stele "+command, func(ctx context.Context) error {
 		cmd, err := steleCLI{s.bootstrap}.command(ctx, strings.Fields(command)...)
 		s.must(err)
 		cmd.Stdin = strings.NewReader("a record\n")
 		began := time.Now()
-		out, _ := cmd.CombinedOutput() // a command that fails may be the one that explains
+		out, _ := cmd.CombinedOutput() // the explanation may be an error message
 		took := time.Since(began)
 		transcript = fmt.Sprintf("$ stele %s\n%s\n", command, out)
 		for _, word := range words {
@@ -267,7 +267,7 @@ func (s *stage) says(command string, words ...string) (transcript string) {
 	return transcript
 }
 
-// keep writes what commands printed into the folder that STELE_INTEROP_TRANSCRIPTS names, if it does.
+// keep saves transcripts in STELE_INTEROP_TRANSCRIPTS, if set.
 func (s *stage) keep(name string, transcripts ...string) {
 	if dir := os.Getenv("STELE_INTEROP_TRANSCRIPTS"); dir != "" {
 		text := strings.ReplaceAll(strings.Join(transcripts, ""), s.nodes[0].Data(), "stele-data") // the path has the test's name
@@ -275,15 +275,14 @@ func (s *stage) keep(name string, transcripts ...string) {
 	}
 }
 
-// The habits of an application.
+// Application behaviors.
 const (
 	commitsEpochs = "epochs" // its listener commits each offset with the leader epoch of the last record
-	commitsBare   = "bare"   // offsets alone
-	getsStuck     = "stuck"  // it never gets done with its first record
+	commitsBare   = "bare"   // commits offsets without epochs
+	getsStuck     = "stuck"  // blocks on its first record
 )
 
-// application is a group whose members commit what they have processed when partitions are revoked, and only then:
-// java/Listener.java, or the same with the consumer package.
+// application is a group whose members commit only on revocation: java/Listener.java or its Go equivalent.
 type application struct {
 	s                   *stage
 	java                *driver // nil: the consumer package
@@ -293,7 +292,7 @@ type application struct {
 	mu      sync.Mutex
 	records []record
 	resets  []consumer.ResetEvent
-	next    map[int32]int64 // by the records and the resets so far
+	next    map[int32]int64 // expected next offset, by partition
 }
 
 var listenerClasses = sync.OnceValues(func() (string, error) {
@@ -347,7 +346,7 @@ func (a *application) scale(n int) {
 
 func (a *application) call(r request) []record {
 	r.Group, r.Topic = a.group, a.topic
-	records, err := a.java.call(a.s.patient(), r)
+	records, err := a.java.call(a.s.timeoutContext(), r)
 	a.s.must(err)
 	return records
 }
@@ -405,13 +404,13 @@ func (a *application) joinOurs(config map[string]string) (leave func()) {
 	return func() {
 		stop()
 		member.Wait()
-		if err := c.Close(a.s.patient()); err != nil {
+		if err := c.Close(a.s.timeoutContext()); err != nil {
 			t.Errorf("%s: close: %v", o.ClientID, err)
 		}
 	}
 }
 
-// delivered is what the members have been given, in order, and the moves they were told of.
+// delivered returns the records and reset events that the members received, in order.
 func (a *application) delivered() ([]record, []consumer.ResetEvent) {
 	if a.java != nil {
 		return a.call(request{Op: "records"}), nil

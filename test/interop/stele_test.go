@@ -17,10 +17,10 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// steleCLI is `stele produce` and `stele consume`: one more client, judged as the others are.
+// steleCLI implements client with `stele produce` and `stele consume`.
 type steleCLI struct{ addr string }
 
-// What stands between key and value in its input, and what is read as null.
+// The key separator and null marker of the input.
 const (
 	steleSeparator = "<|>"
 	steleNull      = "<|null|>"
@@ -87,7 +87,7 @@ func (c steleCLI) produce(ctx context.Context, b batch) error {
 	return nil
 }
 
-// steleField is bytes in its JSON: text, or base64 in a field of its own, or null.
+// steleField decodes a JSON field that is text, base64 or null.
 func steleField(text *string, encoded string) ([]byte, error) {
 	switch {
 	case text != nil:
@@ -177,20 +177,20 @@ func (c steleCLI) join(_ context.Context, topic, group, protocol string) (member
 	return startProcessMember(cmd, "\n", parseStele)
 }
 
-// say runs a command and reads its JSON into the answer.
-func (c steleCLI) say(ctx context.Context, answer any, args ...string) error {
+// runJSON runs a command and decodes its JSON output.
+func (c steleCLI) runJSON(ctx context.Context, response any, args ...string) error {
 	cmd, err := c.command(ctx, append(args, "--output", "json")...)
 	if err != nil {
 		return err
 	}
 	out, err := run(cmd)
-	if err != nil || answer == nil {
+	if err != nil || response == nil {
 		return err
 	}
-	return json.Unmarshal(out, answer)
+	return json.Unmarshal(out, response)
 }
 
-func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err error) {
+func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminResponse, err error) {
 	var settings []string
 	for k, v := range r.Configs {
 		settings = append(settings, k+"="+v)
@@ -201,10 +201,10 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err
 		for _, s := range settings {
 			args = append(args, "--config", s)
 		}
-		err = c.say(ctx, nil, args...)
+		err = c.runJSON(ctx, nil, args...)
 	case "list-topics":
 		var list []struct{ Topic string }
-		err = c.say(ctx, &list, "topic", "list")
+		err = c.runJSON(ctx, &list, "topic", "list")
 		for _, t := range list {
 			a.Names = append(a.Names, t.Topic)
 		}
@@ -215,7 +215,7 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err
 				HighWatermark int64
 			}
 		}
-		err = c.say(ctx, &list, "topic", "describe", r.Topic)
+		err = c.runJSON(ctx, &list, "topic", "describe", r.Topic)
 		for _, t := range list {
 			a.Partitions = int32(len(t.Partitions))
 			for _, p := range t.Partitions {
@@ -225,19 +225,19 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err
 			}
 		}
 	case "create-partitions":
-		err = c.say(ctx, nil, "topic", "alter", r.Topic, "--partitions", strconv.Itoa(int(r.Partitions)))
+		err = c.runJSON(ctx, nil, "topic", "alter", r.Topic, "--partitions", strconv.Itoa(int(r.Partitions)))
 	case "describe-configs":
 		var list []struct{ Name, Value string }
-		err = c.say(ctx, &list, "config", "get", "--topic", r.Topic, "--all")
+		err = c.runJSON(ctx, &list, "config", "get", "--topic", r.Topic, "--all")
 		a.Configs = map[string]string{}
 		for _, s := range list {
 			a.Configs[s.Name] = s.Value
 		}
 	case "incremental-configs":
-		err = c.say(ctx, nil, append([]string{"config", "set", "--topic", r.Topic}, settings...)...)
+		err = c.runJSON(ctx, nil, append([]string{"config", "set", "--topic", r.Topic}, settings...)...)
 	case "list-groups":
 		var list []struct{ Group string }
-		err = c.say(ctx, &list, "group", "list")
+		err = c.runJSON(ctx, &list, "group", "list")
 		for _, g := range list {
 			a.Names = append(a.Names, g.Group)
 		}
@@ -250,7 +250,7 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err
 				CommittedOffset int64
 			}
 		}
-		err = c.say(ctx, &list, "group", "describe", r.Group)
+		err = c.runJSON(ctx, &list, "group", "describe", r.Group)
 		for _, g := range list {
 			a.State = g.State
 			for _, o := range g.Offsets {
@@ -260,11 +260,11 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminAnswer, err
 			}
 		}
 	case "set-group-offset":
-		err = c.say(ctx, nil, "group", "reset-offsets", r.Group, "--topic", r.Topic, "--to", strconv.FormatInt(r.Offset, 10), "--execute")
+		err = c.runJSON(ctx, nil, "group", "reset-offsets", r.Group, "--topic", r.Topic, "--to", strconv.FormatInt(r.Offset, 10), "--execute")
 	case "delete-group":
-		err = c.say(ctx, nil, "group", "delete", r.Group)
+		err = c.runJSON(ctx, nil, "group", "delete", r.Group)
 	case "delete-topic":
-		err = c.say(ctx, nil, "topic", "delete", r.Topic)
+		err = c.runJSON(ctx, nil, "topic", "delete", r.Topic)
 	default: // alter-configs, delete-records, delete-group-offset
 		err = errCannot
 	}

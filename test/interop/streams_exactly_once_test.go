@@ -12,10 +12,8 @@ import (
 	"time"
 )
 
-// TestStreamsExactlyOnce runs the two applications of apps/streams/StreamsApp.java with exactly_once_v2: its producers
-// commit what they write, the offsets of what they read, and the changelog of the store in one transaction. Applications
-// and the broker are killed under way; what comes out, as whoever reads committed records sees it, is each loud line
-// once, and the counts of the words that went in.
+// TestStreamsExactlyOnce runs apps/streams/StreamsApp.java with exactly_once_v2 while killing the applications and the
+// broker. A read_committed consumer must see each output line once and the correct word counts.
 func TestStreamsExactlyOnce(t *testing.T) {
 	cp, err := appClasses("streams")
 	if err != nil {
@@ -40,7 +38,7 @@ func TestStreamsExactlyOnce(t *testing.T) {
 	start := func(name, to string) *app {
 		states++
 		a := startApp(t, fmt.Sprint(name, "-", states), "streams", cp, "StreamsApp", target.Addr(), name, "lines", to, filepath.Join(t.TempDir(), fmt.Sprint(states)), "exactly_once_v2")
-		step("start-"+name, a.says(ctx, "RUNNING"))
+		step("start-"+name, a.awaitOutput(ctx, "RUNNING"))
 		return a
 	}
 	words, loud, written := map[string]int{}, map[string]int{}, 0
@@ -60,7 +58,7 @@ func TestStreamsExactlyOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	census := func() error {
+	awaitCounts := func() error {
 		short, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		return eventually(short, func() error {
@@ -96,15 +94,15 @@ func TestStreamsExactlyOnce(t *testing.T) {
 	}
 	write(500)
 	shout, count := start("shout", "loud"), start("count", "counts")
-	step("whole", census())
+	step("whole", awaitCounts())
 
 	write(300)
-	_, _ = shout.cmd.Process.Kill(), count.cmd.Process.Kill() // in the middle of it
+	_, _ = shout.cmd.Process.Kill(), count.cmd.Process.Kill() // while they are processing
 	<-shout.done
 	<-count.done
 	write(200)
 	shout, count = start("shout", "loud"), start("count", "counts")
-	step("after-a-kill", census())
+	step("after-a-kill", awaitCounts())
 
 	write(300)
 	target.Kill()
@@ -112,6 +110,6 @@ func TestStreamsExactlyOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	write(200)
-	step("after-the-broker-was-killed", census())
+	step("after-the-broker-was-killed", awaitCounts())
 	step("stop", errors.Join(shout.stop(), count.stop()))
 }

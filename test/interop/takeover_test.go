@@ -61,8 +61,8 @@ func contentsOf(ctx context.Context, addr string) (contents, error) {
 	return c, nil
 }
 
-// TestS030_kafka_takes_over: Apache Kafka, started on the data directory of a stopped node, has its topics with
-// every record, its groups with every committed offset, and carries on from there.
+// TestS030_kafka_takes_over: Apache Kafka starts on a stopped Stele node's data directory with all records and
+// committed offsets intact.
 func TestS030_kafka_takes_over(t *testing.T) {
 	if onKafka() {
 		t.Skip("Apache Kafka does not take over from itself here")

@@ -28,14 +28,14 @@ type target interface {
 	Kill()                           // KILL, and waits
 }
 
-// onKafka says that the tests judge Apache Kafka itself, to show that they are right.
+// onKafka reports whether the target is Apache Kafka, which validates the tests themselves.
 func onKafka() bool { return os.Getenv("STELE_INTEROP_TARGET") == "kafka" }
 
 // newTarget starts a broker of its own for one test, with settings of the form name=value.
 func newTarget(t *testing.T, settings ...string) target {
 	t.Helper()
 	if !onKafka() {
-		// Not on the time that the start may take.
+		// Build outside the startup timeout.
 		if _, err := harness.Binary(); err != nil {
 			t.Fatal(err)
 		}
@@ -77,7 +77,7 @@ type stele struct {
 	dir, logPath       string
 	port, cport, hport int
 	settings           []string
-	configFile         string           // of --config, instead of the flags that say where
+	configFile         string           // if set, replaces the address and directory flags
 	process            *harness.Process // nil while stopped
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// toolbox is one JVM that runs Apache Kafka's tools one after another: a tool takes a tenth of what it takes in a JVM of its
-// own. It is for one goroutine.
+// toolbox runs Kafka's tools in one shared JVM, which is about ten times faster than a JVM each. It is not safe for
+// concurrent use.
 type toolbox struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser

@@ -48,12 +48,12 @@ func TestTools(t *testing.T) {
 	rows := []struct {
 		name  string
 		tool  string
-		at    []string // where it connects; put before the arguments, or after them when after is set
+		at    []string // connection flags; precede args unless after is set
 		after bool
 		args  string
-		again string   // what it is run with once more when it found nothing in the time that args gives it
-		want  []string // expressions that the output holds
-		fails bool     // it exits with an error, whose text want is about
+		again string   // arguments for a retry if the first run timed out
+		want  []string // expressions that the output must match
+		fails bool     // a nonzero exit status is expected
 	}{
 		{name: "topics-create", tool: "TopicCommand", at: server,
 			args: "--create --topic made --partitions 2 --replication-factor 1 --config retention.ms=123456",
@@ -176,7 +176,7 @@ func TestTools(t *testing.T) {
 		if gap, missing := served.missing(r.name); missing {
 			short, done := context.WithTimeout(ctx, 30*time.Second)
 			_, err := reference.Run(short, args...)
-			if err := refused(short, err); err != nil {
+			if err := failedFast(short, err); err != nil {
 				t.Errorf("%s, without %s: %v", r.name, gap.capability, err)
 				results.add("kafka-tools", r.name, false)
 			}
@@ -184,10 +184,10 @@ func TestTools(t *testing.T) {
 			continue
 		}
 		out, err := reference.Run(ctx, args...)
-		problem := judge(out, err, r.fails, r.want)
+		problem := checkOutput(out, err, r.fails, r.want)
 		if problem != "" && r.again != "" {
 			out, err = reference.Run(ctx, command(r.again)...)
-			problem = judge(out, err, r.fails, r.want)
+			problem = checkOutput(out, err, r.fails, r.want)
 		}
 		if problem != "" {
 			t.Errorf("%s: %s", r.name, problem)
@@ -198,8 +198,8 @@ func TestTools(t *testing.T) {
 	}
 }
 
-// judge says what is wrong with the outcome of a tool, "" when nothing is.
-func judge(out string, err error, fails bool, want []string) string {
+// checkOutput describes what is wrong with a tool's result, or returns "".
+func checkOutput(out string, err error, fails bool, want []string) string {
 	text := strings.TrimSpace(out)
 	switch {
 	case err != nil && !fails:

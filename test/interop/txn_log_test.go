@@ -29,8 +29,8 @@ const (
 	coordinatorTerm = 7 // the epoch in which all markers are written
 )
 
-// txnWriter writes transactions of made up producers into one partition, where partitions are not verified, and knows
-// what a log with them has to say.
+// txnWriter writes transactions of synthetic producers to one partition, with verification disabled, and tracks the
+// expected log state.
 type txnWriter struct {
 	ctx  context.Context
 	conn *wire.Conn
@@ -38,8 +38,8 @@ type txnWriter struct {
 
 	sequence  map[int64]int32
 	first     map[int64]int64    // offset of each open transaction, by producer
-	pending   map[int64][]record // records in it
-	committed []record           // and records outside of transactions
+	pending   map[int64][]record // records of each open transaction
+	committed []record           // includes non-transactional records
 	aborts    []string           // lines of the transaction indexes, as Kafka's tool prints them
 	markers   map[string]int     // by kind
 }
@@ -52,7 +52,7 @@ func newTxnWriter(ctx context.Context, addr string) (*txnWriter, error) {
 	return &txnWriter{ctx: ctx, conn: conn, sequence: map[int64]int32{}, first: map[int64]int64{}, pending: map[int64][]record{}, markers: map[string]int{}}, nil
 }
 
-// produce appends n records at a time; id below 0 is no producer, and only those of transactions have one.
+// produce appends a batch of n records, which is transactional unless id is negative.
 func (w *txnWriter) produce(id int64, n int, codec batches.Codec, at int64) error {
 	o := batches.BuilderOptions{Codec: codec}
 	if id >= 0 {
@@ -148,7 +148,7 @@ func (w *txnWriter) visible() []record {
 	return byPosition(all)
 }
 
-// run writes a random mix that leaves the transaction of producer hanging open, with more behind it.
+// run writes random transactions and leaves that of producer hanging open, followed by more records.
 func (w *txnWriter) run(random *rand.Rand, hanging int64) error {
 	codec := func() batches.Codec { return batches.Codec(random.IntN(5)) }
 	start := time.Now().Add(-50 * time.Minute)
@@ -170,7 +170,7 @@ func (w *txnWriter) run(random *rand.Rand, hanging int64) error {
 			return err
 		}
 	}
-	// One that everybody sees is the last below what hangs: by it the clients here know that they are at the end.
+	// A visible record just below the hanging transaction lets clients detect the end.
 	if err := errors.Join(w.produce(-1, 1, batches.None, time.Now().UnixMilli()), w.produce(hanging, 3, batches.None, time.Now().UnixMilli())); err != nil {
 		return err
 	}
@@ -184,10 +184,9 @@ func (w *txnWriter) run(random *rand.Rand, hanging int64) error {
 	return w.produce(-1, 2, batches.None, time.Now().UnixMilli())
 }
 
-// TestTransactionsInTheLog: transactions that are written without a coordinator (its requests are made here) are read by
-// everybody's consumers exactly as they were committed, up to one that hangs; Kafka's tool describes the producers and ends
-// the hanging transaction; and Kafka reads the files that are left: logs, transaction indexes and producer snapshots by its
-// dump tool, and all of it as a broker of its own.
+// TestTransactionsInTheLog writes transactions without a coordinator. Consumers must see exactly the committed records
+// up to a hanging transaction, which Kafka's tool must describe and abort. Kafka's dump tool and broker must then read
+// the logs, transaction indexes and producer snapshots.
 func TestTransactionsInTheLog(t *testing.T) {
 	target := newTarget(t, "transaction.partition.verification.enable=false")
 	ctx, cancel := context.WithTimeout(context.Background(), 6*time.Minute)
@@ -259,7 +258,7 @@ func TestTransactionsInTheLog(t *testing.T) {
 	tool("transactions-describe-aborted", fmt.Sprintf(`(?m)^%d\s+2\s+0\s+2\s+\d{13}\s+None`, hanging), append([]string{"describe-producers"}, at...)...)
 	w.ended(hanging, false)
 	read("aborted")
-	if err := w.produce(hanging, 1, batches.LZ4, time.Now().UnixMilli()); err != nil { // open over the stop
+	if err := w.produce(hanging, 1, batches.LZ4, time.Now().UnixMilli()); err != nil { // stays open across the shutdown
 		t.Fatal(err)
 	}
 	if err := target.Stop(); err != nil {
@@ -271,7 +270,7 @@ func TestTransactionsInTheLog(t *testing.T) {
 	}
 }
 
-// dumped compares the files with what the log has to hold.
+// dumped compares the dumped files with the expected state.
 func (w *txnWriter) dumped(t *testing.T, target target) {
 	t.Helper()
 	d := &dumper{t: t, dir: target.Data()}
@@ -339,7 +338,7 @@ func (w *txnWriter) dumped(t *testing.T, target target) {
 			}
 			term := coordinatorTerm
 			if id == 90009 {
-				term = 0 // the tool's
+				term = 0 // the tool's coordinator epoch
 			}
 			line := fmt.Sprintf(`producerId: %d producerEpoch: 2 coordinatorEpoch: %d currentTxnFirstOffset: %s lastTimestamp: \d+ .*lastSequence: %d`, id, term, open, sequence-1)
 			if !regexp.MustCompile(line).MatchString(last) {

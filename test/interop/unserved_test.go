@@ -20,23 +20,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// gap is something that Stele does not serve yet.
+// gap is a feature that Stele does not support yet.
 type gap struct {
 	capability string
 	keys       []int16  // the APIs it needs
 	checks     []string // the scenarios, rows and files that need it
 }
 
-// gaps is everything that Stele does not serve yet, and what each costs here. On a target that advertises the
-// keys the checks run. On one that does not, they are tried where that shows something, have to fail quickly and
-// with an error, and count for nothing. A target that advertises a part of a row's keys, or Stele with all of
-// them, fails TestUnserved: the table is then out of date.
+// gaps lists the unsupported features and the checks that need them. If the target lacks the API keys, those checks
+// must fail fast and are not counted. TestUnserved fails if a target advertises only some of a row's keys, or Stele
+// advertises all of them.
 var gaps = []gap{
 	{"share groups", []int16{76, 77, 78, 79, 90, 91, 92}, nil},
 	{"streams groups", []int16{88, 89}, nil},
 }
 
-// capabilities is what a target advertises to clients.
+// capabilities is the set of API keys that a target advertises.
 type capabilities map[int16]bool
 
 func capabilitiesOf(ctx context.Context, addr string) (capabilities, error) {
@@ -45,18 +44,17 @@ func capabilitiesOf(ctx context.Context, addr string) (capabilities, error) {
 		return nil, err
 	}
 	defer cl.Close()
-	answer, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, cl)
+	response, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, cl)
 	if err != nil {
 		return nil, err
 	}
 	c := capabilities{}
-	for _, k := range answer.ApiKeys {
+	for _, k := range response.ApiKeys {
 		c[k.ApiKey] = true
 	}
 	return c, nil
 }
 
-// mustCapabilities ends the test when the target does not say.
 func mustCapabilities(t *testing.T, addr string) capabilities {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -68,7 +66,7 @@ func mustCapabilities(t *testing.T, addr string) capabilities {
 	return c
 }
 
-// all says that a gap is none on this target.
+// all reports whether the target advertises every API of g.
 func (c capabilities) all(g gap) bool {
 	return !slices.ContainsFunc(g.keys, func(k int16) bool { return !c[k] })
 }
@@ -88,9 +86,8 @@ func (c capabilities) missing(check string) (gap, bool) {
 	return gap{}, false
 }
 
-// refused judges the try of a check that needs what the target does not serve: it ended with an error, and in
-// time, so that nobody waits for ever for what does not come.
-func refused(ctx context.Context, err error) error {
+// failedFast verifies that a check of an unsupported feature returned an error before the deadline.
+func failedFast(ctx context.Context, err error) error {
 	switch {
 	case err == nil:
 		return errors.New("the target does not advertise what this needs, but it worked")
@@ -100,7 +97,7 @@ func refused(ctx context.Context, err error) error {
 	return nil
 }
 
-// TestUnserved holds the table of gaps against what the target advertises.
+// TestUnserved compares gaps with the target's advertised APIs.
 func TestUnserved(t *testing.T) {
 	served := mustCapabilities(t, newTarget(t).Addr())
 	for _, g := range gaps {
@@ -131,7 +128,7 @@ func TestUnserved(t *testing.T) {
 		}
 	}
 	security := []int16{17, 36}
-	coordinators := []int16{83, 84, 85, 86, 87, 93} // spoken between brokers
+	coordinators := []int16{83, 84, 85, 86, 87, 93} // inter-broker APIs
 	for _, k := range slices.Concat(security, coordinators) {
 		known[k] = true
 	}
@@ -170,7 +167,7 @@ func recordedKeys() ([]int16, error) {
 	return keys, nil
 }
 
-// reportGaps is the table of gaps as people read it.
+// reportGaps formats gaps as a table.
 func reportGaps(list []gap) string {
 	var s strings.Builder
 	s.WriteString("\nwhat Stele does not serve yet, confirmed; checks that need it count for nothing:\n")

@@ -1,15 +1,14 @@
-// Package sim holds simulators: one seed, one thread, a virtual clock, and a checker that looks after every
-// event. A run that fails prints its seed and the one command that repeats it.
+// Package sim holds deterministic, single-threaded simulators that run in virtual time and check invariants after every
+// event. A failed run prints its seed and a command to reproduce it.
 //
-// TestGroupSim drives the group coordinator's shard: consumers that join, sync, commit, leave and crash over
-// a network that loses, repeats and delays, on a log whose high watermark lags, whose appends fail and whose
-// leader moves. The checker is written against the log's bytes and the protocol's answers, and shares no code
-// with what it checks.
+// TestGroupSim drives a group coordinator shard. Consumers join, sync, commit, leave and crash; the network drops,
+// duplicates and delays messages; the log has a lagging high watermark, failed appends and leader changes. The checker
+// uses the log's bytes and the responses, and shares no code with the coordinator.
 //
-// TestTransactionSim drives both coordinators' shards and real logs: workers copy a topic in transactions of either
-// protocol version, as members of one group that moves between the classic and the consumer protocol. They are killed,
-// paused and replaced while they live; leaders and coordinators are lost with what they had not replicated. It checks
-// that readers get nothing undecided or aborted (P6), that offsets keep their epochs and never go back (P9), that a
-// transaction is visible once and whole or not at all (P11), and every assignment against a model. Replication, the
-// coordinators' runtime and the requests between brokers are modelled here; test/chaos runs the real ones.
+// TestTransactionSim drives both coordinators' shards and real logs. Workers copy a topic with either transaction
+// protocol, in a group that moves between the classic and consumer protocols. Workers are killed, paused and replaced,
+// and leaders fail and lose unreplicated records. It checks that consumers see no open or aborted transactions (P6),
+// offsets keep their epochs and never regress (P9), transactions are atomic and visible once (P11), and assignments
+// match a model. Replication, the coordinator runtime and inter-broker requests are modeled; test/chaos covers the real
+// ones.
 package sim

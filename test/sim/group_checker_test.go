@@ -22,7 +22,7 @@ type checker struct {
 	err error
 
 	committed model // of the log below the high watermark
-	reign     reign
+	term      term
 	owners    map[string]map[int32]string // by group and generation, then partition
 	given     map[string]int32            // highest generation whose assignment was given out, by group
 	acked     int64                       // highest log offset of an acknowledged commit
@@ -32,7 +32,7 @@ type checker struct {
 }
 
 // A term is the checker's state for the current coordinator.
-type reign struct {
+type term struct {
 	since       time.Time
 	generations map[string]int32
 	leaders     map[string]string    // by group and generation
@@ -52,7 +52,7 @@ func (k *checker) fail(format string, args ...any) {
 
 // elected starts a term with the generations in the log.
 func (k *checker) elected() {
-	k.reign = reign{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
+	k.term = term{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
 	for _, e := range k.w.log {
 		k.written(e)
 	}
@@ -64,7 +64,7 @@ func (k *checker) written(e entry) {
 	if v == nil {
 		return
 	}
-	k.reign.generations[id] = max(k.reign.generations[id], v.Generation)
+	k.term.generations[id] = max(k.term.generations[id], v.Generation)
 }
 
 func (k *checker) truncated(end int64) {
@@ -86,7 +86,7 @@ func (k *checker) answeredAll() {
 }
 
 // arrived records the group's generation when a request arrives.
-func (k *checker) arrived(r *request) { r.generation = k.reign.generations[groupOf(r.body)] }
+func (k *checker) arrived(r *request) { r.generation = k.term.generations[groupOf(r.body)] }
 
 func groupOf(body any) string {
 	switch b := body.(type) {
@@ -103,7 +103,7 @@ func groupOf(body any) string {
 }
 
 // checkResponse validates one response.
-func (k *checker) answered(r *request, response group.Response) {
+func (k *checker) checkResponse(r *request, response group.Response) {
 	id := groupOf(r.body)
 	switch reply := response.(type) {
 	case *group.JoinReply:
@@ -131,8 +131,8 @@ func (k *checker) answered(r *request, response group.Response) {
 }
 
 func (k *checker) alive(memberID string, at time.Time) {
-	if at.After(k.reign.contact[memberID]) {
-		k.reign.contact[memberID] = at
+	if at.After(k.term.contact[memberID]) {
+		k.term.contact[memberID] = at
 	}
 }
 
@@ -144,19 +144,19 @@ func (k *checker) sameGeneration(r *request, generation int32) {
 }
 
 func (k *checker) joined(id string, reply *group.JoinReply) {
-	if now := k.reign.generations[id]; reply.Generation < now {
+	if now := k.term.generations[id]; reply.Generation < now {
 		k.fail("group %s: generation falls from %d to %d", id, now, reply.Generation)
 	}
 	if given := k.given[id]; reply.Generation < given {
 		k.fail("group %s: generation %d after the assignment of %d was given out", id, reply.Generation, given)
 	}
-	k.reign.generations[id] = reply.Generation
+	k.term.generations[id] = reply.Generation
 	key := fmt.Sprintf("%s/%d", id, reply.Generation)
-	leader, known := k.reign.leaders[key]
+	leader, known := k.term.leaders[key]
 	if known && leader != identity(reply.Leader) {
 		k.fail("generation %s is led by %s and by %s", key, leader, reply.Leader)
 	}
-	k.reign.leaders[key] = identity(reply.Leader)
+	k.term.leaders[key] = identity(reply.Leader)
 	for _, m := range reply.Members {
 		if identity(m.MemberID) != string(m.Metadata) {
 			k.fail("generation %s: %s has the metadata of %s", key, m.MemberID, m.Metadata)
@@ -178,7 +178,7 @@ func (k *checker) synced(id string, req *kmsg.SyncGroupRequest, reply *group.Syn
 		k.owners[key][int32(p)] = member
 	}
 	k.given[id] = max(k.given[id], req.Generation)
-	k.reign.synced[req.MemberID] = req.Generation
+	k.term.synced[req.MemberID] = req.Generation
 	k.alive(req.MemberID, k.w.now)
 }
 
@@ -248,7 +248,7 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 }
 
 // check runs after every event.
-func (k *checker) look() {
+func (k *checker) check() {
 	for ; k.committed.end < k.w.hw; k.committed.end++ {
 		k.committed.apply(k.committed.end, k.w.log[k.committed.end])
 	}
@@ -287,7 +287,7 @@ func (k *checker) tick(groups []string) {
 	generations := make([]int32, len(groups))
 	for i, id := range groups {
 		before[i] = c.shard.DescribeGroup(k.w.now, id)
-		generations[i] = k.reign.generations[id]
+		generations[i] = k.term.generations[id]
 	}
 	c.apply(c.shard.Tick(k.w.now), nil)
 	for i, was := range before {
@@ -299,11 +299,11 @@ func (k *checker) tick(groups []string) {
 			still[m.MemberID] = true
 		}
 		for _, m := range was.Members {
-			gen, synced := k.reign.synced[m.MemberID]
+			gen, synced := k.term.synced[m.MemberID]
 			if still[m.MemberID] || !synced || gen != generations[i] {
 				continue
 			}
-			if silent := k.w.now.Sub(k.reign.contact[m.MemberID]); silent < k.w.sessions[identity(m.MemberID)] {
+			if silent := k.w.now.Sub(k.term.contact[m.MemberID]); silent < k.w.sessions[identity(m.MemberID)] {
 				k.fail("%s is removed from a Stable group after %v of silence", m.MemberID, silent)
 			}
 		}

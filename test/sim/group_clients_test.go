@@ -40,7 +40,7 @@ type consumer struct {
 
 // send transmits a request. While faults are enabled, it and its response may be lost, duplicated or delayed. A
 // duplicate is a separate copy because requests are identified by pointer.
-func (w *world) send(member *consumer, body any, answer func(group.Response)) {
+func (w *world) send(member *consumer, body any, respond func(group.Response)) {
 	deliveries := 1
 	if !w.calm && w.chance(2) {
 		deliveries = 0
@@ -52,7 +52,7 @@ func (w *world) send(member *consumer, body any, answer func(group.Response)) {
 			if !w.calm && w.chance(2) {
 				return
 			}
-			w.after(w.delay(), func() { answer(response) })
+			w.after(w.delay(), func() { respond(response) })
 		}}
 		w.after(w.delay(), func() { w.deliver(r) })
 	}
@@ -66,12 +66,12 @@ func (w *world) delay() time.Duration {
 }
 
 // call sends a request and delivers its response once, or nil on timeout.
-func (c *consumer) call(body any, timeout time.Duration, answer func(group.Response)) {
+func (c *consumer) call(body any, timeout time.Duration, respond func(group.Response)) {
 	process, done := c.process, false
 	once := func(response group.Response) {
 		if !done && c.alive && c.process == process {
 			done = true
-			answer(response)
+			respond(response)
 		}
 	}
 	c.w.send(c, body, once)

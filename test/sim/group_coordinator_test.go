@@ -111,11 +111,11 @@ func (w *world) depose(crash bool) {
 	if !crash {
 		for _, op := range c.waiting {
 			for _, r := range op.replies {
-				w.answer(r.To, r.Response.Failed(group.ErrNotCoordinator))
+				w.respond(r.To, r.Response.Failed(group.ErrNotCoordinator))
 			}
 		}
 		for _, r := range c.shard.Unload().Replies {
-			w.answer(r.To, r.Response)
+			w.respond(r.To, r.Response)
 		}
 		w.check.answeredAll()
 	}
@@ -167,7 +167,7 @@ func (w *world) deliver(r *request) {
 	case fetchStable:
 		c.apply(c.shard.FetchStable(to, body.req), r)
 	case fetchCommitted:
-		w.answer(to, c.shard.FetchCommitted(body.req))
+		w.respond(to, c.shard.FetchCommitted(body.req))
 	case endTxn:
 		c.flush()
 		e := entry{producerID: body.producerID, marker: true, commit: body.commit}
@@ -214,7 +214,7 @@ func (c *coordinator) apply(fx group.Effects, r *request) {
 		if reply.AfterCommit {
 			op.replies = append(op.replies, reply)
 		} else {
-			c.w.answer(reply.To, reply.Response)
+			c.w.respond(reply.To, reply.Response)
 		}
 	}
 	if op.write != 0 || len(op.replies) > 0 {
@@ -314,7 +314,7 @@ func (c *coordinator) finish(op *operation, err error) {
 		if err != nil {
 			response = response.Failed(err)
 		}
-		c.w.answer(reply.To, response)
+		c.w.respond(reply.To, response)
 	}
 	if op.write != 0 {
 		c.apply(c.shard.Finish(c.w.now, op.write, err), nil)
@@ -322,7 +322,7 @@ func (c *coordinator) finish(op *operation, err error) {
 }
 
 // respond checks a response and sends it.
-func (w *world) answer(to group.ReplyTo, response group.Response) {
+func (w *world) respond(to group.ReplyTo, response group.Response) {
 	r := w.handles[to]
 	if r == nil {
 		w.check.fail("handle %d is answered twice, or was never given out: %+v", to, response)
@@ -330,7 +330,7 @@ func (w *world) answer(to group.ReplyTo, response group.Response) {
 	}
 	delete(w.handles, to)
 	w.note("%d: %T of %s -> %v", to, r.body, nameOf(r), describe(response))
-	w.check.answered(r, response)
+	w.check.checkResponse(r, response)
 	r.from(r, response)
 }
 

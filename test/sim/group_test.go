@@ -85,7 +85,7 @@ func runGroups(seed uint64) (*world, error) {
 		} else {
 			w.step()
 		}
-		w.check.look()
+		w.check.check()
 	}
 	if w.check.err == nil {
 		w.check.settled(consumers)
@@ -158,7 +158,7 @@ func TestGroupSim(t *testing.T) {
 	}
 }
 
-func TestGroupSimRepeatsToTheBit(t *testing.T) {
+func TestGroupSimIsDeterministic(t *testing.T) {
 	// One seed gives one history.
 	a, errA := runGroups(7)
 	b, errB := runGroups(7)

@@ -25,8 +25,8 @@ type route struct {
 }
 
 // rpc runs serve remotely and delivers one result, which is silence on timeout.
-func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answer func(T)) {
-	answer = once(answer)
+func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), respond func(T)) {
+	respond = once(respond)
 	carry := func(arrive func()) {
 		switch {
 		case w.fault(0.5, "message lost"):
@@ -36,7 +36,7 @@ func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answ
 			w.after(w.between(0, 5*time.Millisecond), arrive)
 		}
 	}
-	arrive := func() { serve(func(v T) { carry(func() { answer(v) }) }) }
+	arrive := func() { serve(func(v T) { carry(func() { respond(v) }) }) }
 	stray := r.strays && w.fault(4, "request arrives late")
 	if stray {
 		w.after(w.between(0, 4*time.Second), arrive)
@@ -44,12 +44,12 @@ func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answ
 	if !stray || w.chance(50) {
 		carry(arrive)
 	}
-	w.after(r.timeout, func() { answer(silence) })
+	w.after(r.timeout, func() { respond(silence) })
 }
 
 // add is AddPartitionsToTxn at the coordinator.
 func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
-	w.txns.ask(func(response shard.Response) {
+	w.txns.submit(func(response shard.Response) {
 		if r := response.(*txn.AddReply); r.Missing != nil {
 			reply(txn.ErrTransactionAbortable)
 		} else {
@@ -100,7 +100,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 	h := w.groups
 	w.verify(h.partition, by, func() (log.TxnGuard, error) { return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2()) }, reply, func(guard log.TxnGuard) {
 		h.flush()
-		h.ask(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		h.submit(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(w.now, to, req)
 			fx.Guard = guard
 			return fx
@@ -123,7 +123,7 @@ func (w *pipeline) sendMarkers() {
 }
 
 func (w *pipeline) sendMarker(m txn.Marker, p *partition) {
-	h, reigns, v2 := w.txns, w.txns.reign(), m.Version >= txn.Version2
+	h, reigns, v2 := w.txns, w.txns.term(), m.Version >= txn.Version2
 	marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: h.epoch}
 	rpc(w, route{requestTimeout, v2 && w.onlyV2[m.ID]}, errRetry, func(reply func(error)) { w.writeMarker(p, marker, v2, reply) }, func(err error) {
 		switch {

@@ -128,7 +128,7 @@ func (w *pipeline) checkGroupLog() {
 
 // checkFinal runs after faults end. All input must be in the output, transactions must be atomic (P11) and complete,
 // and each partition must have one worker.
-func (w *pipeline) census() {
+func (w *pipeline) checkFinal() {
 	for _, r := range w.readers {
 		if r.position != r.end() {
 			w.fail("a transaction hangs: the reader of %v stands at %d of %d", r.name, r.position, r.end())

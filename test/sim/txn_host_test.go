@@ -73,27 +73,27 @@ func (h *host[S, R]) load() {
 }
 
 // submit passes a request to the shard. There is no response without a coordinator.
-func (h *host[S, R]) ask(answer func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
+func (h *host[S, R]) submit(respond func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
 	if h.active {
 		h.last++
-		h.handles[h.last] = answer
+		h.handles[h.last] = respond
 		h.apply(request(h.shard, h.last))
 	}
 }
 
-func (h *host[S, R]) answer(to shard.ReplyTo, response shard.Response) {
-	answer := h.handles[to]
-	if answer == nil {
+func (h *host[S, R]) respond(to shard.ReplyTo, response shard.Response) {
+	respond := h.handles[to]
+	if respond == nil {
 		h.w.fail("request %d is answered twice: %+v", to, response)
 		return
 	}
 	delete(h.handles, to)
-	answer(response)
+	respond(response)
 }
 
 // later does something after a while, unless the coordinator has changed.
 func (h *host[S, R]) later(d time.Duration, do func()) {
-	reigns := h.reign()
+	reigns := h.term()
 	h.w.after(d, func() {
 		if reigns() {
 			do()
@@ -102,7 +102,7 @@ func (h *host[S, R]) later(d time.Duration, do func()) {
 }
 
 // term returns a function that reports whether the current coordinator is still active.
-func (h *host[S, R]) reign() func() bool {
+func (h *host[S, R]) term() func() bool {
 	epoch := h.epoch
 	return func() bool { return h.active && h.epoch == epoch }
 }
@@ -133,14 +133,14 @@ func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	}
 	for _, r := range fx.Replies {
 		if !r.AfterCommit {
-			h.answer(r.To, r.Response)
+			h.respond(r.To, r.Response)
 			continue
 		}
 		h.onOutcome(func(err error) {
 			if err != nil {
 				r.Response = r.Response.Failed(err)
 			}
-			h.answer(r.To, r.Response)
+			h.respond(r.To, r.Response)
 		})
 	}
 	if fx.Write != 0 {

@@ -27,7 +27,7 @@ type membership struct {
 	memberID   string
 	generation int32   // or member epoch
 	owned      []int32 // current partitions
-	told       []int32 // partitions as of the next poll
+	assigned   []int32 // partitions as of the next poll
 	inSync     bool    // last heartbeat succeeded; classic: no rejoin needed
 	lost       bool    // fenced; drops its partitions at the next poll
 	leaving    bool
@@ -42,21 +42,21 @@ func callGroup[T any, P interface {
 		if !k.w.groups.active {
 			reply(P(new(T)).Failed(errRetry))
 		}
-		k.w.groups.ask(reply, request)
+		k.w.groups.submit(reply, request)
 	}, func(r shard.Response) { k.run(func() { then(r.(P)) }) })
 }
 
 func (k *worker) own(partitions []int32) {
-	k.owned, k.told = partitions, partitions
+	k.owned, k.assigned = partitions, partitions
 	maps.DeleteFunc(k.positions, func(p int32, _ int64) bool { return !slices.Contains(partitions, p) })
 }
 
 // rebalance applies pending assignment changes and reports whether the poll may continue.
 func (k *worker) rebalance() bool {
 	if k.lost {
-		k.lost, k.inSync, k.generation, k.told = false, false, 0, nil
+		k.lost, k.inSync, k.generation, k.assigned = false, false, 0, nil
 	}
-	k.own(k.told)
+	k.own(k.assigned)
 	switch {
 	case k.leaving:
 		k.leave()
@@ -83,7 +83,7 @@ func (k *worker) leave() {
 }
 
 // handleError handles an error from the group coordinator.
-func (k *worker) refused(err error) {
+func (k *worker) handleError(err error) {
 	k.w.note("%s/%d gets %v", k.memberID, k.generation, err)
 	k.inSync = false
 	switch {
@@ -125,19 +125,19 @@ func (k *worker) heartbeat() {
 		req := &kmsg.HeartbeatRequest{Version: 4, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID}
 		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.Heartbeat(k.w.now, to, req) }, func(r *group.HeartbeatReply) {
 			if r.Err != nil && !errors.Is(r.Err, errRetry) && k.inSync {
-				k.refused(r.Err)
+				k.handleError(r.Err)
 			}
 			k.after(heartbeatInterval, k.heartbeat)
 		})
 	default:
 		k.sendBeat(k.consumerHeartbeat(), func(r *group.ConsumerHeartbeatReply) {
 			if r.Err != nil {
-				k.refused(r.Err)
+				k.handleError(r.Err)
 				k.soon(k.heartbeat)
 				return
 			}
 			if k.generation, k.inSync = r.Epoch, true; r.HasAssignment {
-				k.told = numbers(r.Assignment)
+				k.assigned = numbers(r.Assignment)
 			}
 			k.after(r.Interval, k.heartbeat)
 		})
@@ -149,7 +149,7 @@ func (k *worker) consumerHeartbeat() *kmsg.ConsumerGroupHeartbeatRequest {
 		Version: 1, Group: pipelineGroup, MemberID: k.memberID, InstanceID: k.instanceID, MemberEpoch: k.generation,
 		RebalanceTimeoutMillis: -1, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
-	if held := slices.Concat(k.owned, k.told); len(held) > 0 {
+	if held := slices.Concat(k.owned, k.assigned); len(held) > 0 {
 		req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: inputID, Partitions: held})
 	}
 	if !k.inSync {
@@ -189,7 +189,7 @@ func (k *worker) join() {
 			k.memberID = r.MemberID
 		}
 		if r.Err != nil {
-			k.refused(r.Err)
+			k.handleError(r.Err)
 			k.soon(k.poll)
 			return
 		}
@@ -205,12 +205,12 @@ func (k *worker) sync(joined *group.JoinReply) {
 	}
 	partitions, withheld := k.w.inputs, false
 	if !joined.SkipAssignment {
-		req.GroupAssignment, withheld = dealOut(joined.Members, partitions)
+		req.GroupAssignment, withheld = assignCooperatively(joined.Members, partitions)
 	}
 	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.SyncGroup(k.w.now, to, req) }, func(r *group.SyncReply) {
 		defer k.soon(k.poll)
 		if r.Err != nil {
-			k.refused(r.Err)
+			k.handleError(r.Err)
 			return
 		}
 		assigned := assignedIn(r.Assignment)
@@ -222,8 +222,8 @@ func (k *worker) sync(joined *group.JoinReply) {
 	})
 }
 
-// dealOut is the leader's assignor. What another member still owns is withheld until the next rebalance (KIP-429).
-func dealOut(members []group.JoinedMember, partitions int32) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
+// assignCooperatively is the leader's assignor. What another member still owns is withheld until the next rebalance (KIP-429).
+func assignCooperatively(members []group.JoinedMember, partitions int32) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
 	claims := map[int32][]int{}
 	for i, m := range members {
 		var subscription kmsg.ConsumerMemberMetadata

@@ -102,13 +102,13 @@ func (p *partition) append(b record.Batch, o log.AppendOptions) (end int64, err 
 }
 
 // write is append with acks=all.
-func (p *partition) write(b record.Batch, o log.AppendOptions, answer func(error)) (appended bool) {
+func (p *partition) write(b record.Batch, o log.AppendOptions, respond func(error)) (appended bool) {
 	end, err := p.append(b, o)
 	if err != nil {
-		answer(err)
+		respond(err)
 		return false
 	}
-	p.await(end, func() { answer(nil) })
+	p.await(end, func() { respond(nil) })
 	return true
 }
 

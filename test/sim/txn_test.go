@@ -254,7 +254,7 @@ func runPipeline(seed uint64, totals map[string]int) *pipeline {
 		w.checkGroupLog()
 	}
 	if w.err == nil {
-		w.census()
+		w.checkFinal()
 	}
 	return w
 }
@@ -285,7 +285,7 @@ func TestTransactionSim(t *testing.T) {
 	}
 }
 
-func TestTransactionSimRepeatsToTheBit(t *testing.T) {
+func TestTransactionSimIsDeterministic(t *testing.T) {
 	// One seed gives one history.
 	a, b := runPipeline(7, map[string]int{}), runPipeline(7, map[string]int{})
 	for i, p := range a.partitions {

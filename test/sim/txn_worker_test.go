@@ -70,11 +70,11 @@ func retriable(err error) bool {
 }
 
 // retry resends a producer request until its outcome is known. If impatient is set, it may give up earlier.
-func (k *worker) insist(impatient bool, serve func(reply func(error)), then func(error)) {
+func (k *worker) retry(impatient bool, serve func(reply func(error)), then func(error)) {
 	rpc(k.w, route{requestTimeout, k.txnProducer.v2()}, errRetry, serve, func(err error) {
 		k.run(func() {
 			if retriable(err) && !(impatient && errors.Is(err, errRetry) && k.w.fault(30, "producer gives up waiting")) {
-				k.soon(func() { k.insist(impatient, serve, then) })
+				k.soon(func() { k.retry(impatient, serve, then) })
 			} else {
 				then(err)
 			}
@@ -86,7 +86,7 @@ func (k *worker) insist(impatient bool, serve func(reply func(error)), then func
 func (k *worker) initProducer() {
 	req := txn.InitRequest{ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch}
 	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
-		k.w.txns.ask(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.InitProducerID(k.w.now, to, req) })
+		k.w.txns.submit(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.InitProducerID(k.w.now, to, req) })
 	}, func(response shard.Response) {
 		k.soon(func() {
 			switch r := response.(*txn.InitReply); {
@@ -213,7 +213,7 @@ func (k *worker) write(t *transaction, writes []write) {
 		}
 		return
 	}
-	k.insist(true, writes[0], func(err error) {
+	k.retry(true, writes[0], func(err error) {
 		switch {
 		case err == nil:
 			k.write(t, writes[1:])
@@ -237,8 +237,8 @@ func (k *worker) end(t *transaction, how string) {
 	t.commits = how == committed
 	req := txn.EndRequest{ID: t.by.name, ProducerID: t.by.id, ProducerEpoch: t.by.epoch, Commit: t.commits, Version: t.by.version}
 	var next *txn.EndReply
-	k.insist(false, func(reply func(error)) {
-		k.w.txns.ask(func(response shard.Response) {
+	k.retry(false, func(reply func(error)) {
+		k.w.txns.submit(func(response shard.Response) {
 			r := response.(*txn.EndReply)
 			if r.Err == nil {
 				next = r

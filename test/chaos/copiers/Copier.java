@@ -33,7 +33,7 @@ public class Copier {
             producer.beginTransaction();
             records.forEach(r -> producer.send(new ProducerRecord<>(to, r.value(), r.value())));
             producer.sendOffsetsToTransaction(records.nextOffsets(), member);
-            Thread.sleep(200); // so that most kills meet an open transaction
+            Thread.sleep(200); // so that most kills hit an open transaction
             producer.commitTransaction();
             if (++done % 10 == 0) {
                 producer.beginTransaction();

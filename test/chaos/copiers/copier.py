@@ -20,7 +20,7 @@ batch = []
 
 
 def revoked(_consumer, partitions):
-    """What was read of them, and is in no transaction yet, is for their next owner to copy."""
+    """Drops buffered records of revoked partitions. Their next owner copies them."""
     gone = {p.partition for p in partitions}
     batch[:] = [m for m in batch if m.partition() not in gone]
 
@@ -47,7 +47,7 @@ def copy():
         producer.produce(to, message.value(), message.value())
     ends = {m.partition(): TopicPartition(source, m.partition(), m.offset() + 1) for m in batch}
     producer.send_offsets_to_transaction(list(ends.values()), member, 20)
-    time.sleep(0.2)  # so that most kills meet an open transaction
+    time.sleep(0.2)  # so that most kills hit an open transaction
     producer.commit_transaction(20)
     faulthandler.cancel_dump_traceback_later()
 

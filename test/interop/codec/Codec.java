@@ -33,11 +33,11 @@ import org.apache.kafka.common.protocol.types.Type;
 import org.apache.kafka.common.record.internal.MemoryRecords;
 
 /**
- * Kafka's generated message classes behind a binary protocol on standard input and output, one answer for each
- * question, in order. A question is: op (1: read, 2: make), kind (0: request, 1: response, 2: a class by name), key
- * (int16), class name (UTF), version (int16), then for 1 the bytes (int32 length), for 2 a seed (int64) and whether
- * to add tagged fields that no schema has (boolean). An answer is: ok (boolean), then bytes and JSON, or a text.
- * Requests and responses are whole frames without their size: header and body.
+ * Exposes Kafka's generated message classes over stdin and stdout, with one result per query, in order. A query is: op
+ * (1: decode, 2: generate), kind (0: request, 1: response, 2: a class by name), key (int16), class name (UTF), version
+ * (int16), then for op 1 the bytes (int32 length), for op 2 a seed (int64) and whether to add unknown tagged fields
+ * (boolean). A result is: ok (boolean), then bytes and JSON, or an error message. Requests and responses are header and
+ * body, without the size prefix.
  */
 public class Codec {
     static final ObjectMapper JSON = new ObjectMapper();
@@ -81,7 +81,7 @@ public class Codec {
                             v.set("request_api_version", version);
                         }
                         if (kind == 2 && v.hasField("version")) {
-                            v.set("version", version); // of control records, which say it themselves
+                            v.set("version", version); // control records carry their own version
                         }
                         s.write(made, v);
                     }
@@ -111,7 +111,7 @@ public class Codec {
         }
     }
 
-    /** What a frame consists of: header and body, or one message alone. */
+    /** The parts of a frame: header and body, or a single message. */
     static class Parts {
         final Message[] messages;
         final short[] versions;

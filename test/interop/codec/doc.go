@@ -1,4 +1,3 @@
-// Package codec puts the messages of the protocol, and the records that Stele writes for itself in Kafka's formats,
-// before two implementations that know nothing of each other: kmsg with the decoders of ours, and the classes that
-// Kafka generates. The tests stand behind the build tag interop, since they need a JDK and Maven.
+// Package codec checks Stele's encoding of protocol messages and internal records against Kafka's generated classes.
+// The tests have the build tag interop because they need a JDK and Maven.
 package codec

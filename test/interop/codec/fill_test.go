@@ -13,11 +13,11 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// filler makes random values for the fields of messages: nulls, empties and extremes more often than chance would.
+// filler generates random field values, biased toward null, empty and extreme ones.
 type filler struct {
 	*rand.Rand
-	version int16
-	strange bool // with tagged fields that no schema has
+	version     int16
+	unknownTags bool // add unknown tagged fields
 }
 
 var (
@@ -31,7 +31,7 @@ var (
 	fillFloats  = []float64{0, math.Copysign(0, -1), 1, -1.5, math.MaxFloat64, math.SmallestNonzeroFloat64}
 )
 
-// fill sets v and all that is in it. Version, of a message, is left alone.
+// fill randomizes v recursively, except for a message's Version.
 func (r *filler) fill(v reflect.Value, depth int) {
 	switch {
 	case v.Type() == kmsgTags:
@@ -42,7 +42,7 @@ func (r *filler) fill(v reflect.Value, depth int) {
 		found := map[uint32][]byte{}
 		r.tags(func(tag uint32, value []byte) { found[tag] = value })
 		var tags codec.Tags
-		for _, tag := range fillTags { // they rise
+		for _, tag := range fillTags { // in ascending order
 			if value, ok := found[tag]; ok {
 				tags = append(tags, codec.Tag{Number: tag, Value: value})
 			}
@@ -53,7 +53,7 @@ func (r *filler) fill(v reflect.Value, depth int) {
 	switch v.Kind() {
 	case reflect.Struct:
 		if d, ok := v.Addr().Interface().(interface{ Default() }); ok {
-			d.Default() // of what is left out below
+			d.Default() // for the fields skipped below
 		}
 		for i := range v.NumField() {
 			f := v.Type().Field(i)
@@ -86,7 +86,7 @@ func (r *filler) fill(v reflect.Value, depth int) {
 			n = r.IntN(2)
 		}
 		if depth <= 2 && r.IntN(40) == 0 {
-			n, depth = 130, depth+2 // more than a compact length says in one byte
+			n, depth = 130, depth+2 // needs a two-byte compact length
 		}
 		v.Set(reflect.MakeSlice(v.Type(), n, n))
 		for i := range n {
@@ -125,7 +125,7 @@ func (r *filler) bytes() []byte {
 }
 
 func (r *filler) tags(set func(tag uint32, value []byte)) {
-	for r.strange && r.IntN(4) == 0 {
+	for r.unknownTags && r.IntN(4) == 0 {
 		b := r.bytes()
 		set(fillTags[r.IntN(len(fillTags))], b[:min(len(b), 200)])
 	}

@@ -19,25 +19,25 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// Kinds of what the judge reads and makes.
+// Message kinds that the oracle decodes and generates.
 const (
 	kindRequest  = 0
 	kindResponse = 1
 	kindClass    = 2
 )
 
-// question is put to Codec.java, whose comment says what it means.
-type question struct {
-	kind    byte
-	key     int16
-	class   string
-	version int16
-	bytes   []byte // to be read; nil: made from the seed
-	seed    int64
-	strange bool // with tagged fields that no schema has
+// query is a request to Codec.java, which documents the fields.
+type query struct {
+	kind        byte
+	key         int16
+	class       string
+	version     int16
+	bytes       []byte // input to decode; nil to generate from the seed
+	seed        int64
+	unknownTags bool // add unknown tagged fields
 }
 
-func (q question) String() string {
+func (q query) String() string {
 	what := q.class
 	switch q.kind {
 	case kindRequest:
@@ -51,7 +51,7 @@ func (q question) String() string {
 	return fmt.Sprintf("%s version %d", what, q.version)
 }
 
-func (q question) appendTo(b []byte) []byte {
+func (q query) appendTo(b []byte) []byte {
 	op := byte(1)
 	if q.bytes == nil {
 		op = 2
@@ -66,34 +66,33 @@ func (q question) appendTo(b []byte) []byte {
 		return append(b, q.bytes...)
 	}
 	b = binary.BigEndian.AppendUint64(b, uint64(q.seed))
-	if q.strange {
+	if q.unknownTags {
 		return append(b, 1)
 	}
 	return append(b, 0)
 }
 
-// reading is what Kafka's classes made of bytes: written again, and as JSON.
+// reading is a message decoded by Kafka's classes, re-encoded and as JSON.
 type reading struct {
 	bytes []byte
 	json  struct{ Header, Body json.RawMessage }
 }
 
-// judge is one Java process with Kafka's classes. It is asked many questions at once, since a round trip each would
-// take most of the time.
-type judge struct {
+// oracle is a Java process with Kafka's message classes. Queries are pipelined because round trips would dominate the
+// run time.
+type oracle struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
 	out *bufio.Reader
 }
 
-// startJudge starts one for a test.
-func startJudge(t *testing.T) *judge {
+func startOracle(t *testing.T) *oracle {
 	t.Helper()
 	script, err := reference.Script()
 	if err != nil {
 		t.Fatal(err)
 	}
-	j := &judge{cmd: exec.Command(script, "java", "Codec.java")}
+	j := &oracle{cmd: exec.Command(script, "java", "Codec.java")}
 	j.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	j.cmd.Stderr = os.Stderr
 	if j.in, err = j.cmd.StdinPipe(); err != nil {
@@ -115,8 +114,8 @@ func startJudge(t *testing.T) *judge {
 	return j
 }
 
-// ask puts the questions and gives each answer to tell, in order; refusals come as an error.
-func (j *judge) ask(qs []question, tell func(q question, r reading, refused error)) error {
+// submit sends the queries and passes each result or rejection to handle, in order.
+func (j *oracle) submit(qs []query, handle func(q query, r reading, rejected error)) error {
 	var writing sync.WaitGroup
 	var writeErr error
 	writing.Go(func() {
@@ -141,7 +140,7 @@ func (j *judge) ask(qs []question, tell func(q question, r reading, refused erro
 			return err
 		}
 		if ok == 0 {
-			tell(q, reading{}, errors.New(string(first)))
+			handle(q, reading{}, errors.New(string(first)))
 			continue
 		}
 		text, err := j.read()
@@ -152,13 +151,13 @@ func (j *judge) ask(qs []question, tell func(q question, r reading, refused erro
 		if err := json.NewDecoder(bytes.NewReader(text)).Decode(&r.json); err != nil {
 			return fmt.Errorf("%v: %q: %w", q, text, err)
 		}
-		tell(q, r, nil)
+		handle(q, r, nil)
 	}
 	writing.Wait()
 	return writeErr
 }
 
-func (j *judge) read() ([]byte, error) {
+func (j *oracle) read() ([]byte, error) {
 	var size [4]byte
 	if _, err := io.ReadFull(j.out, size[:]); err != nil {
 		return nil, err

@@ -7,12 +7,11 @@ import (
 	"strings"
 )
 
-// fieldOf finds the field of a structure that Kafka calls name: by that name, by what kmsg makes of such names, or by
-// the table below.
+// fieldOf finds the struct field for a Kafka field name, by exact match, kmsg's naming rules or fieldAliases.
 func fieldOf(t reflect.Type, name string) (string, bool) {
 	cut := strings.TrimPrefix(name, "v3AndBelow")
 	bare := strings.TrimSuffix(strings.TrimSuffix(cut, "Filter"), "Ms")
-	for _, candidate := range append([]string{name, cut, bare, bare + "Millis"}, otherWords[name]...) {
+	for _, candidate := range append([]string{name, cut, bare, bare + "Millis"}, fieldAliases[name]...) {
 		f, ok := t.FieldByNameFunc(func(s string) bool { return strings.EqualFold(s, candidate) })
 		if ok && f.IsExported() {
 			return f.Name, true
@@ -21,8 +20,8 @@ func fieldOf(t reflect.Type, name string) (string, bool) {
 	return "", false
 }
 
-// otherWords says what kmsg, or Stele, may call a field of Kafka's where the rules above do not find it.
-var otherWords = map[string][]string{
+// fieldAliases maps Kafka field names to irregular kmsg and Stele names.
+var fieldAliases = map[string][]string{
 	"assignment":                  {"MemberAssignment"},
 	"assignments":                 {"Assignment", "ReplicaAssignment", "GroupAssignment"},
 	"assignorName":                {"Assignor"},
@@ -121,8 +120,8 @@ var otherWords = map[string][]string{
 	"unalignedRecords":            {"Bytes"},
 }
 
-// newFields are tagged fields that kmsg writes in every flexible version, though Kafka has them only from this one on
-// and refuses them before: whoever fills a message must know.
+// newFields gives the first version of tagged fields that kmsg writes in every flexible version. Kafka rejects them in
+// earlier versions.
 var newFields = map[string]int16{
 	"ProduceResponseTopicPartition.CurrentLeader":           10,
 	"ProduceResponse.Brokers":                               10,
@@ -144,7 +143,7 @@ var neverNull = map[string]bool{
 	"ShareFetchResponseTopicPartition.Records": true,
 }
 
-// unknownAt says whether -1 stands in the field when the bytes were of a version that does not have it.
+// unknownAt reports whether a field decodes to -1 in versions that lack it.
 func unknownAt(t reflect.Type, field string) bool {
 	switch t.Name() + "." + field {
 	case "OffsetCommitValue.LeaderEpoch", "OffsetCommitValue.ExpireTimestamp",

@@ -16,10 +16,10 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// recordsEach is how many random records there are of each kind, version and maker.
+// recordsEach is the number of random records per kind, version and generator.
 const recordsEach = 30
 
-// metadataRecords are all records of the metadata log; TestMetadataRecords sees to it that none is missing.
+// metadataRecords lists every metadata record type. TestMetadataRecords checks that it is complete.
 var metadataRecords = []metadata.Record{
 	&metadata.RegisterBrokerRecord{}, &metadata.UnregisterBrokerRecord{}, &metadata.TopicRecord{}, &metadata.PartitionRecord{},
 	&metadata.ConfigRecord{}, &metadata.PartitionChangeRecord{}, &metadata.FenceBrokerRecord{}, &metadata.UnfenceBrokerRecord{},
@@ -31,11 +31,11 @@ var metadataRecords = []metadata.Record{
 	&metadata.RegisterControllerRecord{}, &metadata.ClearELRRecord{}, &metadata.UnregisterControllerRecord{},
 }
 
-// recordRun puts records before the judge.
+// recordRun checks records against the oracle.
 type recordRun struct {
 	t         *testing.T
-	questions []question
-	kinds     []*recordKind // of each question
+	questions []query
+	kinds     []*recordKind // one per query
 	table     []*recordKind
 }
 
@@ -44,8 +44,7 @@ type recordKind struct {
 	versions        int
 	byKafka, byOurs int
 	failed          int
-	// read gives what the codec of ours makes of the bytes, and the bytes that it writes again, nil when those need
-	// not be the same.
+	// read decodes b with Stele's codec and re-encodes it. again is nil if the bytes need not match.
 	read func(version int16, b []byte) (message any, again []byte, err error)
 }
 
@@ -55,16 +54,16 @@ func (r *recordRun) kind(name string, read func(version int16, b []byte) (any, [
 	return k
 }
 
-// add asks about version of a class, with records of ours made by record.
+// add queues queries for one version of a class. record generates Stele's encodings.
 func (r *recordRun) add(k *recordKind, class string, version int16, record func(f *filler) []byte) {
 	k.versions++
 	for i := range recordsEach {
 		seed := int64(len(r.questions))
 		f := &filler{rand.New(rand.NewPCG(uint64(seed), 2)), version, i%2 == 1}
-		r.questions = append(r.questions, question{kind: kindClass, class: class, version: version, seed: seed, strange: f.strange})
+		r.questions = append(r.questions, query{kind: kindClass, class: class, version: version, seed: seed, unknownTags: f.unknownTags})
 		r.kinds = append(r.kinds, k)
 		if b := record(f); b != nil {
-			r.questions = append(r.questions, question{kind: kindClass, class: class, version: version, bytes: b, strange: f.strange})
+			r.questions = append(r.questions, query{kind: kindClass, class: class, version: version, bytes: b, unknownTags: f.unknownTags})
 			r.kinds = append(r.kinds, k)
 		}
 	}
@@ -72,10 +71,10 @@ func (r *recordRun) add(k *recordKind, class string, version int16, record func(
 
 func (r *recordRun) run() {
 	next := 0
-	err := startJudge(r.t).ask(r.questions, func(q question, kafka reading, refused error) {
+	err := startOracle(r.t).submit(r.questions, func(q query, kafka reading, rejected error) {
 		k := r.kinds[next]
 		next++
-		err := refused
+		err := rejected
 		if q.bytes == nil {
 			k.byKafka++
 		} else {
@@ -113,9 +112,8 @@ func (r *recordRun) run() {
 	fmt.Print(s.String())
 }
 
-// The records of the metadata log, and its control records, which are all there is in snapshots: the same values and
-// the same bytes in the codec of ours and in Kafka's classes, in every version, tagged fields that nobody knows
-// included.
+// Stele and Kafka agree on the values and bytes of every version of every metadata and control record, including
+// unknown tagged fields.
 func TestMetadataRecords(t *testing.T) {
 	t.Parallel()
 	r := &recordRun{t: t}
@@ -185,14 +183,14 @@ func TestMetadataRecords(t *testing.T) {
 	r.run()
 }
 
-// metadataFrame is a body with the frame that records of the metadata log stand in.
+// metadataFrame prefixes body with the metadata record header.
 func metadataFrame(key, version int16, body []byte) []byte {
 	b := binary.AppendUvarint(binary.AppendUvarint([]byte{1}, uint64(key)), uint64(version))
 	return append(b, body...)
 }
 
-// The records of __consumer_offsets: keys, and values of every version, are read as Kafka reads them; what Stele
-// writes, Kafka reads with the same meaning and would write in the same bytes.
+// Stele decodes every version of the __consumer_offsets keys and values as Kafka does, and Kafka re-encodes Stele's
+// records to the same bytes.
 func TestGroupRecords(t *testing.T) {
 	t.Parallel()
 	const package_ = "org.apache.kafka.coordinator.group.generated."

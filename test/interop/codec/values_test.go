@@ -12,9 +12,8 @@ import (
 	"strings"
 )
 
-// sameValues compares a message with the JSON that Kafka's converter made of the same bytes, field by field and by
-// name: fields that change places would leave the bytes as they are. Fields that the JSON does not show must have
-// their defaults.
+// sameValues compares a message by field name with Kafka's JSON for the same bytes, which detects swapped fields that a
+// round trip would miss. Fields absent from the JSON must have their defaults.
 func sameValues(message any, text json.RawMessage) error {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
@@ -97,7 +96,7 @@ func compareStruct(v reflect.Value, object map[string]any, path string) error {
 	for name, want := range object {
 		size, isSize := strings.CutSuffix(name, "SizeInBytes")
 		if isSize {
-			name = size // of records only the size is shown
+			name = size // the JSON has only the size of records
 		}
 		f, ok := fieldOf(v.Type(), name)
 		if !ok {

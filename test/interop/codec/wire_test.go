@@ -21,15 +21,14 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// messagesEach is how many random messages there are of each key, version, direction and maker.
+// messagesEach is the number of random messages per key, version, direction and generator.
 const messagesEach = 12
 
-// Every version of every API, requests and answers, is read and written by two implementations that know nothing of
-// each other, over the same bytes: kmsg with the decoders of ours, and Kafka's generated classes. Both make messages
-// of random values; the other one reads them, finds the same values under the same names, and writes the same bytes.
+// Stele's codecs (with kmsg) and Kafka's generated classes agree on every version of every request and response. Each
+// side generates random messages, which the other must decode to the same values and re-encode to the same bytes.
 func TestB009_every_message_has_one_meaning(t *testing.T) {
 	t.Parallel()
-	j := startJudge(t)
+	j := startOracle(t)
 	c := &run{t: t}
 	for _, api := range wire.APIs() {
 		for version := api.Min; version <= api.Max; version++ {
@@ -38,15 +37,15 @@ func TestB009_every_message_has_one_meaning(t *testing.T) {
 			}
 		}
 	}
-	if err := j.ask(c.questions, c.judge); err != nil {
+	if err := j.submit(c.questions, c.check); err != nil {
 		t.Fatal(err)
 	}
 	fmt.Print(c.table())
 }
 
-// Answers to Fetch with no records, with a batch, with two partitions of which one is in error, and with aborted
-// transactions, in every version: both implementations read them with nothing left over, and see the same.
-func TestB009_fetch_answers_in_every_version(t *testing.T) {
+// Stele and Kafka decode Fetch responses identically in every version: empty, with a batch, with a partition error, and
+// with aborted transactions.
+func TestB009_fetch_responses_in_every_version(t *testing.T) {
 	t.Parallel()
 	batch := bytes.Repeat([]byte{0xab}, 61)
 	partition := func(number int32, records []byte) kmsg.FetchResponseTopicPartition {
@@ -63,28 +62,28 @@ func TestB009_fetch_answers_in_every_version(t *testing.T) {
 		a.ProducerID, a.FirstOffset = 4000+i, i
 		aborted.AbortedTransactions = append(aborted.AbortedTransactions, a)
 	}
-	var questions []question
+	var questions []query
 	api, _ := wire.Lookup(wire.KeyFetch)
 	for version := api.Min; version <= api.Max; version++ {
 		for _, partitions := range [][]kmsg.FetchResponseTopicPartition{{partition(0, []byte{})}, {partition(0, batch)}, {partition(0, batch), failed}, {aborted}} {
 			f := &kmsg.FetchResponse{Version: version, ThrottleMillis: 5, SessionID: 77}
 			f.Topics = []kmsg.FetchResponseTopic{{Topic: "t", TopicID: [16]byte{1}, Partitions: partitions}}
-			frame, err := fetchAnswer(f, 42, true)
+			frame, err := fetchResponse(f, 42, true)
 			if err != nil {
 				t.Fatal(err)
 			}
-			questions = append(questions, question{kind: kindResponse, key: wire.KeyFetch, version: version, bytes: frame})
+			questions = append(questions, query{kind: kindResponse, key: wire.KeyFetch, version: version, bytes: frame})
 		}
 	}
 	c := &run{t: t}
-	if err := startJudge(t).ask(questions, c.judge); err != nil {
+	if err := startOracle(t).submit(questions, c.check); err != nil {
 		t.Fatal(err)
 	}
 }
 
 type run struct {
 	t         *testing.T
-	questions []question
+	questions []query
 	rows      []*row
 }
 
@@ -93,7 +92,7 @@ type row struct {
 	versions          int
 	requests, answers int
 	byKafka, byStele  int
-	ours              int // of them also by a codec of ours
+	ours              int // messages also checked with Stele's own codecs
 	failed            int
 }
 
@@ -121,13 +120,13 @@ func (c *run) plan(api wire.API, version int16) {
 		r := &filler{rand.New(rand.NewPCG(uint64(seed), 1)), version, i%2 == 1}
 		for _, kind := range []byte{kindRequest, kindResponse} {
 			c.questions = append(c.questions,
-				question{kind: kind, key: api.Key, version: version, bytes: r.frame(kind, api, version), strange: r.strange},
-				question{kind: kind, key: api.Key, version: version, seed: seed, strange: i%2 == 1})
+				query{kind: kind, key: api.Key, version: version, bytes: r.frame(kind, api, version), unknownTags: r.unknownTags},
+				query{kind: kind, key: api.Key, version: version, seed: seed, unknownTags: i%2 == 1})
 		}
 	}
 }
 
-// frame is a random message of kmsg's as a frame without its size.
+// frame returns a random message encoded by kmsg, without the size prefix.
 func (r *filler) frame(kind byte, api wire.API, version int16) []byte {
 	if kind == kindRequest {
 		req := kmsg.RequestForKey(api.Key)
@@ -145,14 +144,14 @@ func (r *filler) frame(kind byte, api wire.API, version int16) []byte {
 	return resp.AppendTo(wire.AppendResponseHeader(nil, api.Key, int32(r.Uint32()), api.Flexible(version)))
 }
 
-func (c *run) judge(q question, r reading, refused error) {
+func (c *run) check(q query, r reading, rejected error) {
 	in := c.row(q.key)
 	if q.kind == kindRequest {
 		in.requests++
 	} else {
 		in.answers++
 	}
-	err := refused
+	err := rejected
 	if q.bytes == nil {
 		in.byKafka++
 	} else {
@@ -164,7 +163,7 @@ func (c *run) judge(q question, r reading, refused error) {
 	if err == nil && q.kind == kindRequest {
 		err = c.request(in, q, r)
 	} else if err == nil {
-		err = c.answer(in, q, r)
+		err = c.response(in, q, r)
 	}
 	if err != nil {
 		in.failed++
@@ -183,7 +182,7 @@ func firstDifference(a, b []byte) string {
 	return fmt.Sprintf(": %d bytes and %d, from byte %d on %x and %x", len(a), len(b), at, a[from:min(len(a), at+24)], b[from:min(len(b), at+24)])
 }
 
-func (c *run) request(in *row, q question, r reading) error {
+func (c *run) request(in *row, q query, r reading) error {
 	h, rest, err := wire.DecodeRequestHeader(r.bytes, nil)
 	if err != nil {
 		return err
@@ -222,7 +221,7 @@ func (c *run) request(in *row, q question, r reading) error {
 			f.ReplicaID = -1 // set from the tagged field
 		}
 	case 14:
-		if !q.strange && q.bytes == nil {
+		if !q.unknownTags && q.bytes == nil {
 			in.ours++
 			switch same, err := wire.SyncGroupWithoutTags(q.version, rest); {
 			case err != nil:
@@ -242,7 +241,7 @@ func (c *run) request(in *row, q question, r reading) error {
 	return sameValues(ours, r.json.Body)
 }
 
-func (c *run) answer(in *row, q question, r reading) error {
+func (c *run) response(in *row, q query, r reading) error {
 	api, _ := wire.Lookup(q.key)
 	correlationID, rest, err := wire.DecodeResponseHeader(r.bytes, q.key, api.Flexible(q.version))
 	if err != nil {
@@ -263,10 +262,10 @@ func (c *run) answer(in *row, q question, r reading) error {
 	if again := resp.AppendTo(nil); !bytes.Equal(rest, again) {
 		return fmt.Errorf("kmsg writes other bytes%s", firstDifference(rest, again))
 	}
-	if f, ok := resp.(*kmsg.FetchResponse); ok && !q.strange {
+	if f, ok := resp.(*kmsg.FetchResponse); ok && !q.unknownTags {
 		in.ours++
 		for _, fromFile := range []bool{false, true} {
-			have, err := fetchAnswer(f, correlationID, fromFile)
+			have, err := fetchResponse(f, correlationID, fromFile)
 			if err != nil {
 				return err
 			}
@@ -278,8 +277,8 @@ func (c *run) answer(in *row, q question, r reading) error {
 	return sameValues(resp, r.json.Body)
 }
 
-// fetchAnswer is the answer as the encoder of ours lays it out, with the records in memory or in a file.
-func fetchAnswer(f *kmsg.FetchResponse, correlationID int32, fromFile bool) ([]byte, error) {
+// fetchResponse encodes f with Stele's encoder, taking the records from memory or a file.
+func fetchResponse(f *kmsg.FetchResponse, correlationID int32, fromFile bool) ([]byte, error) {
 	out := wire.FetchResponse{Version: f.Version, ThrottleMillis: f.ThrottleMillis, ErrorCode: f.ErrorCode, SessionID: f.SessionID, Brokers: f.Brokers}
 	for _, t := range f.Topics {
 		topic := wire.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}

@@ -115,8 +115,8 @@ func (s segmentio) consume(r request) ([]record, error) {
 		}
 		reader := kafka.NewReader(c)
 		for {
-			// The last offset may be a transaction's marker, which it does not show: then the count says that all have
-			// come, and a moment more shows any too many.
+			// The last offset may be a transaction marker, which the client hides. Stop at the expected count, after a
+			// short wait to detect extra records.
 			wait, cancel := ctx, context.CancelFunc(func() {})
 			if len(out) == r.Count {
 				wait, cancel = context.WithTimeout(ctx, 300*time.Millisecond)
@@ -182,7 +182,7 @@ func (segmentio) join(r request) (*member, error) {
 				return err
 			}
 			m.add(fromSegmentio(x))
-			// In the middle of a rebalance it may fail, which costs nothing.
+			// A commit failure during a rebalance is harmless.
 			_ = reader.CommitMessages(ctx, x)
 		}
 	}), nil

@@ -1,11 +1,10 @@
-// Command goclients is a Kafka client that is written in Go and is none of ours, behind a line protocol: one JSON
-// request a line on standard input, one JSON answer a line on standard output. The requests are those of
-// test/interop/driver_test.go; bytes are base64, null is null.
+// Command goclients drives third-party Go Kafka clients. It reads one JSON request per line from stdin and writes one
+// JSON response per line to stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
 //
 //	goclients sarama VERSION     with Config.Version set to VERSION, or to the newest that it knows for "newest"
 //	goclients kafka-go
 //
-// It is a module of its own, so that Stele's go.mod names nothing that only this needs.
+// It is a separate module to keep these clients out of Stele's go.mod.
 package main
 
 import (
@@ -77,10 +76,10 @@ type answer struct {
 
 var errCannot = errors.New("the client has no way to do this")
 
-// limit is how long a call goes on.
+// limit is the timeout of a call.
 const limit = 30 * time.Second
 
-// foreign is what a client is asked for.
+// foreign is the interface to a third-party client.
 type foreign interface {
 	produce(r request) error             // sends the records in their order
 	consume(r request) ([]record, error) // every partition from its beginning to its end
@@ -98,7 +97,7 @@ type member struct {
 	ended chan struct{}
 }
 
-// startMember has run consume, and commit, until stop is called.
+// startMember calls run, which consumes and commits until stop is called.
 func startMember(stop func(), run func(m *member) error) *member {
 	m := &member{stop: stop, ended: make(chan struct{})}
 	go func() {

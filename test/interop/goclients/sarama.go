@@ -9,8 +9,8 @@ import (
 	"github.com/IBM/sarama"
 )
 
-// saramaClient is github.com/IBM/sarama, which picks the versions of its requests from the release of Kafka that it
-// is told. By default it then goes down to what the broker advertises.
+// saramaClient drives github.com/IBM/sarama. It picks request versions from the configured Kafka release and, by
+// default, lowers them to those that the broker advertises.
 type saramaClient struct {
 	version   sarama.KafkaVersion
 	negotiate bool
@@ -47,12 +47,12 @@ func (s saramaClient) produce(r request) error {
 	c.Producer.Partitioner = sarama.NewManualPartitioner
 	c.Producer.Compression = codec
 	c.Producer.Flush.Frequency = 50 * time.Millisecond
-	// One at a time, which is also what keeps the order.
+	// One request in flight preserves the order.
 	c.Net.MaxOpenRequests = 1
 	c.Producer.Idempotent = r.Idempotent || r.Transaction != ""
 	if r.Transaction != "" {
 		c.Producer.Transaction.ID = r.TransactionalID
-		// It asks for a producer id more often than anybody waits.
+		// The default InitProducerId retries would outlast the test.
 		c.Producer.Transaction.Retry.Max = 3
 	}
 	if r.MaxBytes > 0 {
@@ -143,8 +143,8 @@ func (s saramaClient) consume(r request) ([]record, error) {
 		if err != nil {
 			return nil, err
 		}
-		// The last offset may be a transaction's marker, which it does not show: then the count says that all have
-		// come, and a moment more shows any too many.
+		// The last offset may be a transaction marker, which the client hides. Stop at the expected count, after a
+		// short wait to detect extra records.
 		var surplus <-chan time.Time
 		for done := false; !done; {
 			select {
@@ -168,7 +168,7 @@ func (s saramaClient) consume(r request) ([]record, error) {
 	return out, nil
 }
 
-// groupHandler hands a group's records to each, which says whether to go on.
+// groupHandler passes records to each, which reports whether to continue.
 type groupHandler struct {
 	each func(session sarama.ConsumerGroupSession, m *sarama.ConsumerMessage) bool
 }

@@ -39,14 +39,14 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * Every method of Apache Kafka's Admin against a broker, each with what it has to answer.
+ * Calls every method of Kafka's Admin interface and checks the result.
  *
- * <p>AdminMethods BOOTSTRAP KEY,KEY,... prints a line for each method: its name, a tab, one of "ok", "unserved" and
- * "failed", a tab, and what there is to say. The keys are the APIs that the broker advertises. A method that needs
- * others is unserved: it has to be refused at once. A method that this table does not have fails.
+ * <p>AdminMethods BOOTSTRAP KEY,KEY,... prints one tab-separated line per method: its name, "ok", "unserved" or
+ * "failed", and details. The keys are the broker's advertised APIs. A method that needs other APIs is unserved and must
+ * be rejected immediately. A method missing from the table fails.
  */
 public class AdminMethods {
-    /** What is checked, and which APIs it needs beyond those of every broker that has topics and groups. */
+    /** A check and the APIs that it needs beyond the basic topic and group APIs. */
     record Row(String why, int[] keys, Check check) { }
 
     interface Check {
@@ -62,7 +62,7 @@ public class AdminMethods {
         ROWS.put(method, new Row("", new int[0], check));
     }
 
-    /** A method that needs APIs of its own, or of a capability that a broker may not have. */
+    /** Registers a method that needs optional APIs. */
     static void row(String method, String why, int[] keys, Check check) {
         ROWS.put(method, new Row(why, keys, check));
     }
@@ -145,14 +145,14 @@ public class AdminMethods {
         want(want.equals(got), what + ": " + got + " instead of " + want);
     }
 
-    /** The call fails with one of these. */
+    /** Expects the call to fail with one of these exceptions. */
     @SafeVarargs
     static void fails(Callable<?> call, Class<? extends Throwable>... with) throws Exception {
         try {
             call.call();
         } catch (Throwable t) {
             Throwable cause = cause(t);
-            // Which is what tells that an API is not served.
+            // This exception indicates an unsupported API.
             if (cause instanceof UnsupportedVersionException u) {
                 throw u;
             }
@@ -166,7 +166,7 @@ public class AdminMethods {
         throw new AssertionError("did not fail with " + Arrays.toString(with));
     }
 
-    /** The call fails: a controller with static voters changes none. */
+    /** Expects the call to fail, because a static quorum rejects voter changes. */
     static void refused(int key, Callable<?> call) throws Exception {
         try {
             fails(call, ApiException.class);
@@ -177,7 +177,7 @@ public class AdminMethods {
         }
     }
 
-    /** Repeats a check for a while: a broker hears of a change a moment after the controller has made it. */
+    /** Retries a check, because metadata changes reach the broker asynchronously. */
     static void eventually(Check check) throws Exception {
         long deadline = System.currentTimeMillis() + 10_000;
         for (;;) {
@@ -218,7 +218,7 @@ public class AdminMethods {
         get(admin.alterConsumerGroupOffsets(group, Map.of(tp(topic, 0), new OffsetAndMetadata(2))).all());
     }
 
-    /** Sets the start of a share group; its coordinator hears of a topic a moment after the others. */
+    /** Sets a share group's start offset. Its coordinator may learn of the topic late. */
     static void share(String group, String topic) throws Exception {
         eventually(() -> get(admin.alterShareGroupOffsets(group, Map.of(tp(topic, 0), 0L)).all()));
     }
@@ -603,7 +603,7 @@ public class AdminMethods {
             }
         });
 
-        // The offsets of a streams group are those of any group, and go by the same requests.
+        // Streams groups use the same offset APIs as other groups.
         row("alterStreamsGroupOffsets", () -> {
             make("streams-set", 1, Map.of());
             get(admin.alterStreamsGroupOffsets("streams-set", Map.of(tp("streams-set", 0), new OffsetAndMetadata(3))).all());
@@ -740,7 +740,7 @@ public class AdminMethods {
     /** A transaction with one record, committed or left open. */
     static KafkaProducer<String, String> transaction(String id, boolean commit) throws Exception {
         if (!SERVED.contains(24)) {
-            // What the admin client itself has to say, not its producer.
+            // Test the admin client's error, not the producer's.
             get(admin.describeTransactions(List.of(id)).all());
         }
         make(id, 1, Map.of());
@@ -758,14 +758,14 @@ public class AdminMethods {
     static void security() {
         AclBinding acl = new AclBinding(new ResourcePattern(ResourceType.TOPIC, "t", PatternType.LITERAL),
             new AccessControlEntry("User:ulla", "*", AclOperation.READ, AclPermissionType.ALLOW));
-        // A broker without an authorizer says so.
+        // A broker without an authorizer returns an error.
         row("createAcls", "security", keys(30), () -> fails(() -> get(admin.createAcls(List.of(acl)).all()), SecurityDisabledException.class));
         row("describeAcls", "security", keys(29), () -> fails(() -> get(admin.describeAcls(AclBindingFilter.ANY).values()), SecurityDisabledException.class));
         row("deleteAcls", "security", keys(31), () -> fails(() -> get(admin.deleteAcls(List.of(AclBindingFilter.ANY)).all()), SecurityDisabledException.class));
         row("describeUserScramCredentials", "security", keys(50), () -> same(get(admin.describeUserScramCredentials().all()).size(), 0, "credentials"));
         row("alterUserScramCredentials", "security", keys(51), () -> fails(() ->
             get(admin.alterUserScramCredentials(List.of(new UserScramCredentialDeletion("ulla", ScramMechanism.SCRAM_SHA_256))).all()), ResourceNotFoundException.class));
-        // Tokens are given to who authenticated, which nobody did here.
+        // Delegation tokens require an authenticated connection.
         row("createDelegationToken", "security", keys(38), () -> fails(() -> get(admin.createDelegationToken().delegationToken()), ApiException.class));
         row("renewDelegationToken", "security", keys(39), () -> fails(() -> get(admin.renewDelegationToken(new byte[] {1}).expiryTimestamp()), ApiException.class));
         row("expireDelegationToken", "security", keys(40), () -> fails(() -> get(admin.expireDelegationToken(new byte[] {1}).expiryTimestamp()), ApiException.class));
@@ -773,9 +773,9 @@ public class AdminMethods {
     }
 
     static void others() {
-        // A broker advertises telemetry only when it has somewhere to put it.
+        // A broker advertises telemetry only if a receiver is configured.
         row("clientInstanceId", "telemetry", keys(71), () -> {
-            // Without a word from the client when a broker has none.
+            // The client reports no error if the broker lacks telemetry.
             Uuid id = admin.clientInstanceId(Duration.ofSeconds(5));
             if (id == null && !SERVED.contains(71)) {
                 throw new UnsupportedVersionException("no telemetry");
@@ -783,7 +783,7 @@ public class AdminMethods {
             want(id != null && !id.equals(Uuid.ZERO_UUID), "no id");
         });
         row("metrics", () -> want(admin.metrics().size() > 10, admin.metrics().size()));
-        // These stay in the client.
+        // These methods send no request.
         row("registerMetricForSubscription", () -> { });
         row("unregisterMetricFromSubscription", () -> { });
         row("create", () -> {

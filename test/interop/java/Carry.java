@@ -15,8 +15,8 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * Clients that live through a change of the server under them. Each line of standard input is a command, each is
- * answered by one line, "ok" and offsets, or "error" and why.
+ * Clients that keep running while the broker is replaced. Each stdin line is a command. The response is one line: "ok"
+ * and offsets, or "error" and the cause.
  *
  * <pre>
  *   produce TOPIC N              the one idempotent producer sends N records and waits for them
@@ -44,7 +44,7 @@ public class Carry {
             System.out.println(answer);
             System.out.flush();
         }
-        Runtime.getRuntime().halt(0); // nobody leaves a group or ends a transaction
+        Runtime.getRuntime().halt(0); // exit without leaving groups or ending transactions
     }
 
     static Properties common() {

@@ -44,8 +44,8 @@ import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
- * Apache Kafka's Java client behind a line protocol: one JSON request a line on standard input, one JSON answer
- * a line on standard output. The requests are those of test/interop/driver_test.go; bytes are base64, null is null.
+ * Drives Kafka's Java client. Reads one JSON request per line from stdin and writes one JSON response per line to
+ * stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
  */
 public class Driver {
     static final ObjectMapper JSON = new ObjectMapper();
@@ -150,7 +150,7 @@ public class Driver {
                 producer.abortTransaction();
             }
         } finally {
-            // Not for ever, when the broker does not answer.
+            // Bound the wait in case the broker does not respond.
             producer.close(Duration.ofSeconds(5));
         }
         ObjectNode answer = JSON.createObjectNode();
@@ -212,7 +212,7 @@ public class Driver {
         return System.currentTimeMillis() + r.path("timeout_ms").asLong(30_000);
     }
 
-    /** Reads every partition of a topic from its beginning to the end that it has now. */
+    /** Reads every partition of a topic from its beginning to its current end. */
     static ObjectNode consume(JsonNode r) {
         ObjectNode answer = JSON.createObjectNode();
         ArrayNode records = answer.putArray("records");
@@ -254,7 +254,7 @@ public class Driver {
         return answer;
     }
 
-    /** Does one administrative thing; see test/interop/admin_test.go for what is asked. */
+    /** Runs one admin operation; see test/interop/admin_test.go. */
     static ObjectNode admin(String bootstrap, JsonNode q) throws Exception {
         ObjectNode answer = JSON.createObjectNode();
         ObjectNode a = answer.putObject("admin");
@@ -315,7 +315,7 @@ public class Driver {
                 case "delete-topic":
                     admin.deleteTopics(List.of(topic)).all().get();
                     break;
-                default: // alter-configs: it is gone from this client
+                default: // alter-configs: removed from this client
                     answer.put("error", "there is no " + q.get("do"));
                     answer.put("cannot", true);
             }
@@ -371,7 +371,7 @@ public class Driver {
                     synchronized (seen) {
                         seen.addAll(batch);
                     }
-                    // Asynchronously: in the middle of a rebalance it may fail, which costs nothing.
+                    // Commit asynchronously: a failure during a rebalance is harmless.
                     c.commitAsync((Map<TopicPartition, OffsetAndMetadata> o, Exception e) -> { });
                 }
                 c.commitSync();

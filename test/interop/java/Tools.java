@@ -8,12 +8,11 @@ import java.util.Arrays;
 import org.apache.kafka.common.utils.internals.Exit;
 
 /**
- * Runs the main methods of Kafka's tools, one after another, in one JVM. Each line of standard input is a class and its
- * arguments, parted by U+001F. Answered is what the tool printed on standard output and on standard error, together, then
- * a line that begins with U+001E and holds its exit status.
+ * Runs Kafka's tools sequentially in one JVM. Each stdin line is a class and its arguments, separated by U+001F. The
+ * response is the tool's combined stdout and stderr, then a line with U+001E and its exit status.
  */
 public final class Tools {
-    /** Thrown in the place of an end of the JVM. Some tools catch it, as they do everything, and end once more. */
+    /** Thrown instead of exiting the JVM. Some tools catch it and exit again. */
     private static final class Exited extends RuntimeException {
         Exited() {
             super(null, null, false, false);
@@ -21,7 +20,7 @@ public final class Tools {
     }
 
     private static ByteArrayOutputStream printed;
-    private static String said; // until the tool ended for the first time
+    private static String said; // output up to the tool's first exit
     private static int status;
 
     private static void exit(int code) {

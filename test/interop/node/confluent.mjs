@@ -56,8 +56,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
     return c
   }
 
-  // Reads a topic from its beginning until it has as many records as there are: this interface does not tell of the
-  // end.
+  // Reads the expected number of records from the start of a topic. This API does not signal the end.
   async function consume(request) {
     const isolation = request.config?.['isolation.level']
     const c = await consumer({ ...request, config: {} }, 'unused-' + randomUUID(), {
@@ -107,7 +106,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
         try {
           await c.commitOffsets([{ topic, partition, offset: String(BigInt(message.offset) + 1n) }])
         } catch (e) {
-          // In the middle of a rebalance it may fail, which costs nothing.
+          // A commit failure during a rebalance is harmless.
           console.error('commit', e)
         }
       },
@@ -123,7 +122,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
         case 'create-topic': {
           const configEntries = Object.entries(q.configs).map(([name, value]) => ({ name, value }))
           const topic = { topic: q.topic, numPartitions: q.partitions, replicationFactor: 1, configEntries }
-          // It tells of a topic that is there already by its answer.
+          // The return value is false if the topic already exists.
           if (!(await a.createTopics({ topics: [topic] }))) throw new Error('the topic exists')
           return
         }
@@ -150,7 +149,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
           return { offset: Number(partitions.find(p => p.partition === q.partition).offset) }
         }
         case 'set-group-offset': {
-          // A consumer's business here, as in librdkafka.
+          // As in librdkafka, this is a consumer operation.
           const c = kafka(request).consumer({ kafkaJS: { groupId: q.group, autoCommit: false } })
           await c.connect()
           try {

@@ -1,5 +1,5 @@
-// JavaScript clients behind a line protocol: one JSON request a line on standard input, one JSON answer a line on
-// standard output. The requests are those of test/interop/driver_test.go; bytes are base64, null is null.
+// Drives the JavaScript clients. Reads one JSON request per line from stdin and writes one JSON response per line to
+// stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
 //
 //   node driver.mjs MODULES CLIENT
 //
@@ -10,13 +10,13 @@ import { createInterface } from 'node:readline'
 
 const [modules, name] = process.argv.slice(2)
 const require = createRequire(modules + '/')
-// Standard output is for answers; the clients' loggers write there.
+// Keep the clients' logs off stdout, which carries the responses.
 console.log = console.info = console.warn = console.debug = console.error
 
 const encode = b => (b === null || b === undefined ? null : Buffer.from(b).toString('base64'))
 const decode = s => (s === null || s === undefined ? null : Buffer.from(s, 'base64'))
 
-// plain is a record as the protocol has it; headers are [name, value] pairs.
+// plain converts a record to the driver protocol. Headers are [name, value] pairs.
 function plain({ partition, offset, timestamp, key, value, headers }) {
   return {
     partition,
@@ -28,7 +28,7 @@ function plain({ partition, offset, timestamp, key, value, headers }) {
   }
 }
 
-// pairs are the headers of a client that keeps them in an object, several of one name in an array.
+// pairs converts a header object, with arrays for repeated names, to [name, value] pairs.
 function pairs(object) {
   return Object.entries(object ?? {}).flatMap(([name, v]) => (Array.isArray(v) ? v.map(x => [name, x]) : [[name, v]]))
 }
@@ -42,20 +42,20 @@ function object(headers) {
   return out
 }
 
-// byPartition splits records. Each part is a send of its own: when one partition of a send is not ready yet, some
-// clients send all of it again.
+// byPartition splits records into one send per partition, because some clients resend everything if one partition is
+// not ready.
 function byPartition(records) {
   const parts = new Map()
   for (const r of records) parts.set(r.partition, [...(parts.get(r.partition) ?? []), r])
   return parts.values()
 }
 
-// Cannot is thrown when the client has no way to do what is asked.
+// Cannot is thrown when the client lacks the requested feature.
 class Cannot extends Error {}
 
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 
-// until waits for a condition that something else makes true, and fails after the request's time.
+// until polls a condition and fails after the request's timeout.
 async function until(request, done, state) {
   const deadline = Date.now() + (request.timeout_ms ?? 30000)
   while (!done()) {
@@ -68,7 +68,7 @@ const { default: client } = await import(`./${name}.mjs`)
 const ops = client({ require, plain, pairs, object, decode, until, sleep, byPartition, Cannot })
 const members = new Map()
 
-// A client may throw where nobody awaits it; then the request under way fails, not the process.
+// An unhandled client error fails the current request instead of the process.
 let fail = () => {}
 for (const event of ['uncaughtException', 'unhandledRejection']) {
   process.on(event, e => {

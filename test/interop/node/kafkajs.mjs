@@ -71,8 +71,8 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
     return c
   }
 
-  // Reads a topic from its beginning until it has as many records as there are. kafkajs has no consumer without a
-  // group, and does not tell of the end when control records are there.
+  // Reads the expected number of records from the start of a topic. kafkajs requires a group, and does not signal the
+  // end when there are control records.
   async function consume(request) {
     const isolation = request.config?.['isolation.level']
     const c = await consumer(request, 'unused-' + randomUUID(), { readUncommitted: isolation === 'read_uncommitted' })
@@ -137,7 +137,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
         case 'create-topic': {
           const configEntries = Object.entries(q.configs).map(([name, value]) => ({ name, value }))
           const topic = { topic: q.topic, numPartitions: q.partitions, replicationFactor: 1, configEntries }
-          // It tells of a topic that is there already by its answer.
+          // The return value is false if the topic already exists.
           if (!(await a.createTopics({ topics: [topic], waitForLeaders: false }))) throw new Error('the topic exists')
           return
         }
@@ -164,7 +164,7 @@ export default function ({ require, plain, pairs, object, decode, until, sleep, 
           return { offset: Number(partitions.find(p => p.partition === q.partition).high) }
         }
         case 'delete-records':
-          // Which tells it where the partition is; deleteTopicRecords alone does not ask.
+          // This loads the partition's metadata, which deleteTopicRecords does not do.
           await a.fetchTopicOffsets(q.topic)
           await a.deleteTopicRecords({ topic: q.topic, partitions: [{ partition: q.partition, offset: String(q.offset) }] })
           return

@@ -55,7 +55,7 @@ export default function ({ require, plain, decode, until, byPartition, Cannot })
     })
   }
 
-  // Reads every partition of a topic from its beginning to the end that it has now.
+  // Reads every partition of a topic from its beginning to its current end.
   async function consume(request) {
     const committed = request.config?.['isolation.level'] === 'read_committed'
     const isolationLevel = FetchIsolationLevels[committed ? 'READ_COMMITTED' : 'READ_UNCOMMITTED']

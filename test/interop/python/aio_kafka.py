@@ -35,7 +35,7 @@ async def produce(request):
         request_timeout_ms=20000,
         **settings,
     )
-    # With a transactional id, start asks for a producer id, and goes on asking for as long as it is let.
+    # With a transactional ID, start retries InitProducerId indefinitely.
     try:
         await asyncio.wait_for(p.start(), 15)
         if transaction:
@@ -81,12 +81,12 @@ async def poll(c, limit=None):
 
 
 async def consume(request):
-    """Reads every partition of a topic from its beginning to the end that it has now."""
+    """Reads every partition of a topic from its beginning to its current end."""
     settings = {"max_partition_fetch_bytes": request["max_bytes"]} if request.get("max_bytes") else {}
     c = consumer(request, isolation_level=request["config"]["isolation.level"], **settings)
     await c.start()
     try:
-        # It knows the partitions of topics that it was asked about.
+        # The consumer knows the partitions only of topics whose metadata it has requested.
         await c._client._wait_on_metadata(request["topic"])
         partitions = [TopicPartition(request["topic"], p) for p in c.partitions_for_topic(request["topic"])]
         c.assign(partitions)
@@ -146,7 +146,7 @@ class Member:
                     try:
                         await c.commit()
                     except KafkaError:
-                        pass  # in the middle of a rebalance it may fail, which costs nothing
+                        pass  # a commit failure during a rebalance is harmless
             await c.commit()
         except Exception as e:
             self.failure = "%s: %s" % (type(e).__name__, e)
@@ -166,7 +166,7 @@ class Member:
 
 
 def check(answer):
-    """Raises the first error of a broker's answer, which most of the admin client's methods hand out as it came."""
+    """Raises the first error in a response. Most admin methods return the raw response."""
     answer = answer.to_object() if hasattr(answer, "to_object") else answer
     if isinstance(answer, dict):
         if answer.get("error_code"):
@@ -180,7 +180,7 @@ def check(answer):
 
 
 async def admin(request):
-    """Does one administrative thing; see test/interop/admin_test.go for what is asked."""
+    """Runs one admin operation; see test/interop/admin_test.go."""
     client = AIOKafkaAdminClient(bootstrap_servers=request["bootstrap"])
     await client.start()
     try:

@@ -102,7 +102,7 @@ def poll(consumer, timeout):
 
 
 def consume(request):
-    """Reads every partition of a topic from its beginning to the end that it has now."""
+    """Reads every partition of a topic from its beginning to its current end."""
     settings = {"fetch_message_max_bytes": request["max_bytes"]} if request.get("max_bytes") else {}
     c = Consumer(config(request, group_id="unused", enable_auto_commit=False, enable_partition_eof=True, **settings))
     try:
@@ -195,20 +195,20 @@ class Member:
 
 
 def need(client, method):
-    """A method that not every release has."""
+    """Returns a method that older releases lack."""
     if not hasattr(client, method):
         raise lines.Cannot("there is no " + method)
     return getattr(client, method)
 
 
 def only(futures):
-    """The outcome of the one thing that was asked for."""
+    """Returns the result of a single-item admin call."""
     (future,) = futures.values()
     return future.result(30)
 
 
 def admin(request):
-    """Does one administrative thing; see test/interop/admin_test.go for what is asked."""
+    """Runs one admin operation; see test/interop/admin_test.go."""
     q = request["admin"]
     do, topic, group = q["do"], q.get("topic"), q.get("group")
     client = adm.AdminClient({"bootstrap.servers": request["bootstrap"]})

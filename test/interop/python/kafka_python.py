@@ -25,7 +25,7 @@ def produce(request):
         linger_ms=50,
         delivery_timeout_ms=30000,
         request_timeout_ms=10000,
-        # Off unless it is asked for: the default depends on the broker.
+        # Disabled unless requested, because the default depends on the broker.
         enable_idempotence=bool(transaction or request.get("idempotent")),
         max_in_flight_requests_per_connection=1,
         **settings,
@@ -68,13 +68,13 @@ def plain(r):
 
 
 def poll(c, limit=None, timeout_ms=1000):
-    """The next records. A member's polls are not to be short: kafka-python 3.0 forgets a join that is under way when
-    a poll ends, if it joins because it has just heard of the topic's partitions, and then waits for ever."""
+    """Returns the next records. Members need long polls: kafka-python 3.0 hangs if a poll ends during a join that was
+    triggered by new partition metadata."""
     return [plain(r) for batch in c.poll(timeout_ms=timeout_ms, max_records=limit).values() for r in batch]
 
 
 def consume(request):
-    """Reads every partition of a topic from its beginning to the end that it has now."""
+    """Reads every partition of a topic from its beginning to its current end."""
     settings = {"max_partition_fetch_bytes": request["max_bytes"]} if request.get("max_bytes") else {}
     c = consumer(request, isolation_level=request["config"]["isolation.level"], **settings)
     try:
@@ -95,7 +95,7 @@ def consume(request):
 
 def group(request):
     """Joins a group, reads exactly "count" records, commits the position after the last one, leaves."""
-    # Not 45 s: a leave that the broker's end cut short would outlast the next member's patience.
+    # If a broker stop interrupts LeaveGroup, the default 45 s session would outlast the next member's timeout.
     c = consumer(request, group_id=request["group"], session_timeout_ms=10000)
     try:
         deadline = time.time() + 30
@@ -127,7 +127,7 @@ class Member:
                 batch = poll(self.consumer)
                 if batch:
                     self.seen += batch
-                    # Asynchronously: in the middle of a rebalance it may fail, which costs nothing.
+                    # Commit asynchronously: a failure during a rebalance is harmless.
                     self.consumer.commit_async()
             self.consumer.commit()
         except Exception as e:
@@ -148,7 +148,7 @@ class Member:
 
 
 def admin(request):
-    """Does one administrative thing; see test/interop/admin_test.go for what is asked."""
+    """Runs one admin operation; see test/interop/admin_test.go."""
     client = KafkaAdminClient(bootstrap_servers=request["bootstrap"])
     try:
         return administer(client, request["admin"])

@@ -1,5 +1,5 @@
-"""The line protocol of the drivers: one JSON request a line on standard input, one JSON answer a line on standard
-output. The requests are those of test/interop/driver_test.go; bytes are base64, null is null."""
+"""The driver protocol: one JSON request per line on stdin, one JSON response per line on stdout.
+test/interop/driver_test.go defines the requests; bytes are base64 or null."""
 
 import base64
 import json
@@ -7,7 +7,7 @@ import sys
 
 
 class Cannot(Exception):
-    """The client has no way to do what is asked."""
+    """The client lacks the requested feature."""
 
 
 def encode(b):
@@ -36,8 +36,8 @@ def plain(partition, offset, timestamp, key, value, headers):
 
 
 def serve(produce, consume, group, admin, member, more=None):
-    """Answers requests with these functions until there are no more. member starts a member of a group, which has
-    the methods records and leave. more holds the ops that only this client has."""
+    """Serves requests until EOF. member starts a group member with the methods records and leave. more holds
+    client-specific ops."""
     members = {}
 
     def join(request):

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Prints the folder of a virtual environment with what requirements.txt names, made first if it must be: wheels
-# only, in a folder of the user. Its name holds the hash of the requirements, so that changed ones are installed
-# anew, and it appears by one rename, so that a half-done one is never used.
+# Creates a per-user virtual environment from requirements.txt (wheels only) if needed, and prints its directory. The
+# name includes a hash of the requirements. It is renamed into place, so a partial install is never used.
 #
 # STELE_INTEROP_CACHE  where it goes (default ~/.cache/stele-interop)
 set -euo pipefail

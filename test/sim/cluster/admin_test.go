@@ -31,13 +31,13 @@ func (a *admin) run(ctx context.Context) {
 		case n < 16:
 			a.deleteRecords(ctx, a.w.kinds[1+2*a.rng.IntN(2)])
 		case n < 18:
-			a.deleteAndTurn(ctx)
+			a.deleteAndElect(ctx)
 		case n < 19:
 			a.recreate(ctx)
 		case n < 24:
 			a.moveToDirectory(ctx, a.anyNode(), k, int32(a.rng.IntN(k.partitions)))
 		case n < 26:
-			a.moveOnLonelyLeader(ctx)
+			a.moveOnIsolatedLeader(ctx)
 		case n < 29:
 			a.reconfigure(ctx)
 		default:
@@ -54,13 +54,13 @@ func (a *admin) moveToDirectory(ctx context.Context, node int, k *topicKind, par
 	}
 	req := kmsg.NewPtrAlterReplicaLogDirsRequest()
 	req.Dirs = []kmsg.AlterReplicaLogDirsRequestDir{{Dir: dir, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: k.name, Partitions: []int32{partition}}}}}
-	a.w.lines.say("node %d is to move %s-%d to %s", node, k.name, partition, dir)
-	_, _ = a.ask(ctx, node, 4*time.Second, req)
+	a.w.lines.logf("node %d is to move %s-%d to %s", node, k.name, partition, dir)
+	_, _ = a.request(ctx, node, 4*time.Second, req)
 }
 
 // moveOnIsolatedLeader starts a slow directory move on a leader that only clients can reach. The future replica copies
 // records that are truncated and replaced between two of its fetches.
-func (a *admin) moveOnLonelyLeader(ctx context.Context) {
+func (a *admin) moveOnIsolatedLeader(ctx context.Context) {
 	k := a.w.kinds[1]
 	a.set(ctx, "", moveRate, "25")
 	defer a.set(ctx, "", moveRate, "1000000")
@@ -69,7 +69,7 @@ func (a *admin) moveOnLonelyLeader(ctx context.Context) {
 	if leader < 1 {
 		return
 	}
-	a.w.lines.say("node %d is cut off from the other nodes", leader)
+	a.w.lines.logf("node %d is cut off from the other nodes", leader)
 	for _, other := range a.w.hosts {
 		if other.id != int(leader) {
 			a.w.after(12*time.Second, a.w.net.Block(int(leader), other.id))
@@ -105,8 +105,8 @@ func (a *admin) set(ctx context.Context, topic, name, value string) {
 	}
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	req.Resources = append(req.Resources, resource)
-	a.w.lines.say("%s %s is to be %s", topic, name, value)
-	_, _ = a.ask(ctx, a.anyNode(), 4*time.Second, req)
+	a.w.lines.logf("%s %s is to be %s", topic, name, value)
+	_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 }
 
 // giveUpWipedLeaders requests unclean elections for partitions waiting on a replica that lost its disk. Only an
@@ -124,7 +124,7 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	}
 	a.w.mu.Unlock()
 	if len(req.Topics) > 0 {
-		_, _ = a.ask(ctx, a.anyNode(), 4*time.Second, req)
+		_, _ = a.request(ctx, a.anyNode(), 4*time.Second, req)
 	}
 }
 
@@ -142,13 +142,13 @@ func (a *admin) reassign(ctx context.Context, k *topicKind) {
 	t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := a.ask(ctx, a.anyNode(), 4*time.Second, req)
+	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
 	if err != nil {
 		return
 	}
 	if r := resp.(*kmsg.AlterPartitionAssignmentsResponse); r.ErrorCode == 0 && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
 		a.moved++
-		a.w.lines.say("%s-%d is moved to %v", k.name, p.Partition, p.Replicas)
+		a.w.lines.logf("%s-%d is moved to %v", k.name, p.Partition, p.Replicas)
 	}
 }
 
@@ -159,7 +159,7 @@ func (a *admin) elect(ctx context.Context, k *topicKind, kind int8) {
 	t := kmsg.NewElectLeadersRequestTopic()
 	t.Topic, t.Partitions = k.name, []int32{int32(a.rng.IntN(k.partitions))}
 	req.Topics = append(req.Topics, t)
-	resp, err := a.ask(ctx, a.anyNode(), 4*time.Second, req)
+	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
 	if err != nil || resp.(*kmsg.ElectLeadersResponse).ErrorCode != 0 {
 		return
 	}
@@ -177,7 +177,7 @@ func (a *admin) deleteRecords(ctx context.Context, k *topicKind) {
 
 // deleteAndElect deletes records while a follower lags and then elects it, so that the leader has the lowest log start
 // offset.
-func (a *admin) deleteAndTurn(ctx context.Context) {
+func (a *admin) deleteAndElect(ctx context.Context) {
 	k := a.w.kinds[1]
 	partition := a.rng.IntN(k.partitions)
 	replicas, leader := a.w.replicasOf(k.name, int32(partition))
@@ -201,7 +201,7 @@ func (a *admin) deleteAndTurn(ctx context.Context) {
 	t := kmsg.NewAlterPartitionAssignmentsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	if _, err := a.ask(ctx, a.anyNode(), 2*time.Second, req); err != nil {
+	if _, err := a.request(ctx, a.anyNode(), 2*time.Second, req); err != nil {
 		return
 	}
 	prefer := kmsg.NewPtrElectLeadersRequest()
@@ -209,7 +209,7 @@ func (a *admin) deleteAndTurn(ctx context.Context) {
 	pt := kmsg.NewElectLeadersRequestTopic()
 	pt.Topic, pt.Partitions = k.name, []int32{int32(partition)}
 	prefer.Topics = append(prefer.Topics, pt)
-	_, _ = a.ask(ctx, a.anyNode(), 2*time.Second, prefer)
+	_, _ = a.request(ctx, a.anyNode(), 2*time.Second, prefer)
 }
 
 func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
@@ -227,14 +227,14 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	t := kmsg.NewDeleteRecordsRequestTopic()
 	t.Topic, t.Partitions = k.name, append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	resp, err := a.ask(ctx, to.leader, 5*time.Second, req)
+	resp, err := a.request(ctx, to.leader, 5*time.Second, req)
 	a.stale = true
 	if err != nil {
 		return
 	}
 	if r := resp.(*kmsg.DeleteRecordsResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
 		a.deleted++
-		a.w.lines.say("records of %s are deleted up to %d", k.name, r.Topics[0].Partitions[0].LowWatermark)
+		a.w.lines.logf("records of %s are deleted up to %d", k.name, r.Topics[0].Partitions[0].LowWatermark)
 	}
 }
 
@@ -246,10 +246,10 @@ func (a *admin) recreate(ctx context.Context) {
 	t := kmsg.NewDeleteTopicsRequestTopic()
 	t.Topic = &k.name
 	req.Topics, req.TopicNames = append(req.Topics, t), []string{k.name}
-	if resp, err := a.ask(ctx, a.anyNode(), 4*time.Second, req); err == nil {
+	if resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req); err == nil {
 		if r := resp.(*kmsg.DeleteTopicsResponse); len(r.Topics) == 1 && r.Topics[0].ErrorCode == 0 {
 			a.recreated++
-			a.w.lines.say("%s is deleted", k.name)
+			a.w.lines.logf("%s is deleted", k.name)
 		}
 	}
 	for range 20 {

@@ -60,9 +60,9 @@ func (c *client) rest(ctx context.Context, d time.Duration) bool {
 }
 
 // request sends req to a node and waits for the response.
-func (c *client) ask(ctx context.Context, node int, patience time.Duration, req kmsg.Request) (kmsg.Response, error) {
+func (c *client) request(ctx context.Context, node int, timeout time.Duration, req kmsg.Request) (kmsg.Response, error) {
 	c.w.ops.Add(1)
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	conn := c.conns[node]
 	if conn != nil {
@@ -103,7 +103,7 @@ func (c *client) refresh(ctx context.Context) error {
 		t.Topic = kmsg.StringPtr(k.name)
 		req.Topics = append(req.Topics, t)
 	}
-	resp, err := c.ask(ctx, c.anyNode(), 3*time.Second, req)
+	resp, err := c.request(ctx, c.anyNode(), 3*time.Second, req)
 	if err != nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func (p *producer) run(ctx context.Context) {
 func (p *producer) initialize(ctx context.Context) bool {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.ProducerID, req.ProducerEpoch, req.TransactionTimeoutMillis = -1, -1, 1000
-	resp, err := p.ask(ctx, p.anyNode(), 5*time.Second, req)
+	resp, err := p.request(ctx, p.anyNode(), 5*time.Second, req)
 	if err != nil || resp.(*kmsg.InitProducerIDResponse).ErrorCode != 0 {
 		return false
 	}
@@ -222,7 +222,7 @@ func (p *producer) produce(ctx context.Context, partition int) {
 		rt.Topic, rt.TopicID, rt.Partitions = p.kind.name, t.id, append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
 		since := p.w.roleAt(to.leader, t.id, int32(partition)).LeaderEpoch
-		resp, err := p.ask(ctx, to.leader, 6*time.Second, req)
+		resp, err := p.request(ctx, to.leader, 6*time.Second, req)
 		if err != nil {
 			p.stale = true
 			continue
@@ -328,7 +328,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 	rt.Topic, rt.TopicID, rt.Partitions = c.kind.name, t.id, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
 	op := c.w.begin(t.id, partition)
-	resp, err := c.ask(ctx, from.leader, 4*time.Second, req)
+	resp, err := c.request(ctx, from.leader, 4*time.Second, req)
 	if err != nil {
 		c.stale = true
 		return
@@ -399,7 +399,7 @@ func (c *consumer) listOffset(ctx context.Context, from knownPartition, partitio
 	rt := kmsg.NewListOffsetsRequestTopic()
 	rt.Topic, rt.Partitions = c.kind.name, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	resp, err := c.ask(ctx, from.leader, 4*time.Second, req)
+	resp, err := c.request(ctx, from.leader, 4*time.Second, req)
 	if err != nil {
 		c.stale = true
 		return 0, false

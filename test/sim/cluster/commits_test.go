@@ -46,7 +46,7 @@ func (c *commits) find(ctx context.Context) bool {
 	}
 	req := kmsg.NewPtrFindCoordinatorRequest()
 	req.CoordinatorKey, req.CoordinatorKeys = c.group, []string{c.group}
-	resp, err := c.ask(ctx, c.anyNode(), 4*time.Second, req)
+	resp, err := c.request(ctx, c.anyNode(), 4*time.Second, req)
 	if err != nil {
 		return false
 	}
@@ -77,7 +77,7 @@ func (c *commits) commit(ctx context.Context, topic string, id kafka.UUID, parti
 	req.Topics = append(req.Topics, rt)
 	unclean := c.w.uncleanOffsets() // an election during the request may lose the commit
 	_, before := c.w.offsets()
-	resp, err := c.ask(ctx, c.coord, 5*time.Second, req)
+	resp, err := c.request(ctx, c.coord, 5*time.Second, req)
 	if err != nil {
 		c.coord = 0
 		s.unsure = append(s.unsure, one)
@@ -111,7 +111,7 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 	gt.Topic, gt.TopicID, gt.Partitions = topic, id, []int32{partition}
 	g.Topics = append(g.Topics, gt)
 	req.Groups = append(req.Groups, g)
-	resp, err := c.ask(ctx, c.coord, 5*time.Second, req)
+	resp, err := c.request(ctx, c.coord, 5*time.Second, req)
 	if err != nil {
 		c.coord = 0
 		return

@@ -85,14 +85,14 @@ func within(limit time.Duration, try func() error) error {
 
 func (f *fixture) retry(operation string, try func() error) {
 	f.t.Helper()
-	f.w.lines.say("%s", operation)
+	f.w.lines.logf("%s", operation)
 	if err := within(time.Minute, try); err != nil {
 		f.t.Fatalf("%s: %v", operation, err)
 	}
 }
 
 func request[R kmsg.Response](f *fixture, node int32, req kmsg.Request) (R, error) {
-	resp, err := f.client.ask(context.Background(), int(node), time.Minute, req)
+	resp, err := f.client.request(context.Background(), int(node), time.Minute, req)
 	typed, _ := resp.(R)
 	return typed, err
 }
@@ -116,12 +116,12 @@ const never = 1000 * time.Hour
 
 // stop shuts a node down cleanly.
 func (f *fixture) stop(node int) {
-	f.w.lines.say("stop node %d", node)
+	f.w.lines.logf("stop node %d", node)
 	f.w.hosts[node-1].stop(never)
 }
 
 func (f *fixture) kill(nodes ...int) {
-	f.w.lines.say("kill nodes %v", nodes)
+	f.w.lines.logf("kill nodes %v", nodes)
 	for _, id := range nodes {
 		h := f.w.hosts[id-1]
 		h.crash(h.now(), vfs.LoseNothing, false, never)

@@ -88,7 +88,7 @@ func runConsumerModel(f *fixture) {
 			stele.RangeAssignor, stele.RoundRobinAssignor, stele.StickyAssignor, stele.CooperativeStickyAssignor)},
 		MetadataMaxAge: pick(m.rng, 0, 15*time.Second),
 	}
-	f.w.lines.say("options: %+v", m.options)
+	f.w.lines.logf("options: %+v", m.options)
 	defer m.checkSafety()
 	defer m.wg.Wait()
 	defer m.exclusively(func() {
@@ -129,7 +129,7 @@ func (m *consumerModel) round() {
 	m.exclusively(func() {
 		m.budget = 0
 		if err := within(deliveryBound, m.undelivered); err != nil {
-			m.w.lines.say("FAILED: %v", err)
+			m.w.lines.logf("FAILED: %v", err)
 			m.t.Fatal(err)
 		}
 	})
@@ -170,7 +170,7 @@ func (m *consumerModel) clusterEvent() {
 	case n == 10:
 		member := pick(m.rng, m.members...)
 		member.topics = m.randomTopics()
-		m.w.lines.say("%s subscribes to %v", member.name, member.topics)
+		m.w.lines.logf("%s subscribes to %v", member.name, member.topics)
 		m.must(member.Subscribe(member.topics...))
 	default:
 		m.w.net.Reset(clientHost, 1+m.rng.IntN(3))
@@ -229,7 +229,7 @@ func (m *consumerModel) join() {
 	}
 	callback := func(name string, apply func(stele.TopicPartition)) func(context.Context, []stele.TopicPartition) {
 		return func(_ context.Context, partitions []stele.TopicPartition) {
-			m.w.lines.say("%s: %s %v", member.name, name, partitions)
+			m.w.lines.logf("%s: %s %v", member.name, name, partitions)
 			for _, tp := range partitions {
 				apply(tp)
 			}
@@ -239,7 +239,7 @@ func (m *consumerModel) join() {
 	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) { member.owned[tp] = &ownership{} })
 	o.OnRevoked = callback("revoked", release)
 	o.OnLost = callback("lost", func(tp stele.TopicPartition) { member.owned[tp].uncommitted = true; release(tp) })
-	m.w.lines.say("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
+	m.w.lines.logf("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
 	member.Consumer = m.open(o)
 	m.members = append(m.members, member)
 	m.wg.Go(func() { m.consume(ctx, member) })
@@ -268,7 +268,7 @@ func (m *consumerModel) consume(ctx context.Context, member *modelMember) {
 }
 
 func (m *consumerModel) handleError(member *modelMember, err error) {
-	m.w.lines.say("%s: %v", member.name, err)
+	m.w.lines.logf("%s: %v", member.name, err)
 	if e, ok := errors.AsType[*stele.OffsetOutOfRangeError](err); ok {
 		_ = member.SeekToNearest(e.TopicPartition) // fails if the partition was lost meanwhile
 	} else if e, ok := errors.AsType[*stele.NoOffsetError](err); ok {
@@ -289,7 +289,7 @@ func (m *consumerModel) handleError(member *modelMember, err error) {
 func (m *consumerModel) process(member *modelMember, records iter.Seq[*stele.Record]) {
 	for r := range records {
 		tp := r.TopicPartition()
-		m.w.lines.say("%s: %v %d@%v", member.name, tp, r.Offset, r.LeaderEpoch)
+		m.w.lines.logf("%s: %v %d@%v", member.name, tp, r.Offset, r.LeaderEpoch)
 		m.mu.Lock()
 		m.deliveries = append(m.deliveries, delivery{r, time.Now(), member.owned[tp]})
 		m.mu.Unlock()
@@ -326,7 +326,7 @@ func (m *consumerModel) inject(member *modelMember, r *stele.Record) {
 		_ = member.SeekToBeginning(tp) // fails if the partition was lost meanwhile
 	case 4, 5:
 		m.clusterEvent()
-		m.w.lines.say("%s commits %v %v: %v", member.name, tp, r.Next(), member.CommitRecords(m.t.Context(), r))
+		m.w.lines.logf("%s commits %v %v: %v", member.name, tp, r.Next(), member.CommitRecords(m.t.Context(), r))
 	default:
 		m.clusterEvent()
 		time.Sleep(pick(m.rng, 0, 200*time.Millisecond, 4*time.Second))

@@ -1,6 +1,6 @@
-// Package cluster runs a whole cluster of real code in one process: controllers, brokers, replication and clients, in
-// virtual time (testing/synctest), on a network and on disks in memory that fail as the seed says.
+// Package cluster runs real controllers and brokers with test clients in one process, in virtual time
+// (testing/synctest), on an in-memory network and disks with seeded faults. Start reading at world.run.
 //
-// The seed fixes faults and load, not the order of goroutines: a failure may need its seed more than once. What is
-// checked is written against the logs' bytes, the metadata log and the protocol's answers.
+// A seed fixes the faults and the load but not goroutine scheduling, so reproducing a failure may take several runs.
+// The checks use the partition logs, the metadata log and the responses.
 package cluster

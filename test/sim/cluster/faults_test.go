@@ -12,7 +12,7 @@ import (
 )
 
 // injectFault injects one random fault.
-func (w *world) disturb() {
+func (w *world) injectFault() {
 	w.faults++
 	h := w.hosts[w.rng.IntN(len(w.hosts))]
 	l := h.now()
@@ -21,17 +21,17 @@ func (w *world) disturb() {
 		w.crash(h, l)
 	case n < 26:
 		pause := w.upTo(8 * time.Second)
-		w.lines.say("stop node %d, pause %s", h.id, pause)
+		w.lines.logf("stop node %d, pause %s", h.id, pause)
 		w.running.Go(func() { h.stop(pause) })
 	case n < 40:
 		other := w.rng.IntN(len(w.hosts) + 1)
-		w.lines.say("connections between %d and %d are cut", h.id, other)
+		w.lines.logf("connections between %d and %d are cut", h.id, other)
 		w.net.Reset(h.id, other)
 	case n < 55:
 		w.split(h)
 	case n < 62:
 		by, d := w.upTo(1500*time.Millisecond), w.upTo(15*time.Second)
-		w.lines.say("node %d is slow by %s for %s", h.id, by, d)
+		w.lines.logf("node %d is slow by %s for %s", h.id, by, d)
 		w.net.Delay(h.id, by)
 		w.after(d, func() { w.net.Delay(h.id, 0) })
 	case n < 70:
@@ -43,14 +43,14 @@ func (w *world) disturb() {
 			return
 		}
 		by, d := w.upTo(12*time.Second), w.upTo(20*time.Second)
-		w.lines.say("fetchers of node %d are slow by %s for %s", h.id, by, d)
+		w.lines.logf("fetchers of node %d are slow by %s for %s", h.id, by, d)
 		l.lagging.Store(int64(by))
 		w.after(d, func() { l.lagging.Store(0) })
 	case n < 90:
 		if l == nil {
 			return
 		}
-		w.lines.say("fetchers of node %d read bad answers", h.id)
+		w.lines.logf("fetchers of node %d read bad answers", h.id)
 		l.rotten.Store(int32(30 + w.rng.IntN(300)))
 		w.after(w.upTo(20*time.Second), func() { l.rotten.Store(0) })
 	case n < 93:
@@ -58,7 +58,7 @@ func (w *world) disturb() {
 			return
 		}
 		by := w.upTo(15*time.Second) - 4*time.Second
-		w.lines.say("the clock of node %d jumps by %s", h.id, by)
+		w.lines.logf("the clock of node %d jumps by %s", h.id, by)
 		w.coverage.hit("fault: a clock jumps")
 		l.skew.Add(int64(by))
 	case n < 94:
@@ -82,7 +82,7 @@ func (w *world) downNow() (n int) {
 	return n
 }
 
-func (w *world) crash(h *host, l *life) {
+func (w *world) crash(h *host, l *process) {
 	all := w.rng.IntN(12) == 0 // occasionally all hosts lose power
 	if !all && w.downNow() >= 2 {
 		return
@@ -102,14 +102,14 @@ func (w *world) crash(h *host, l *life) {
 			w.running.Go(func() { w.ghost(one, was, epoch) })
 		}
 		if one.crash(one.now(), loss, off, pause) {
-			w.lines.say("crash node %d, loss %d, machine off %v, pause %s", one.id, loss, off, pause)
+			w.lines.logf("crash node %d, loss %d, machine off %v, pause %s", one.id, loss, off, pause)
 			w.crashes++
 		}
 	}
 }
 
 // replaceDisks kills a broker and empties one or both log directories. A non-voter can return as a new machine.
-func (w *world) replaceDisks(h *host, l *life) {
+func (w *world) replaceDisks(h *host, l *process) {
 	if w.downNow() > 0 || !h.crash(l, vfs.LoseNothing, true, w.upTo(10*time.Second)) {
 		return
 	}
@@ -117,7 +117,7 @@ func (w *world) replaceDisks(h *host, l *life) {
 	if h.id <= w.controllers {
 		dirs = dirs[w.rng.IntN(2):2]
 	}
-	w.lines.say("node %d gets empty disks for %v", h.id, dirs)
+	w.lines.logf("node %d gets empty disks for %v", h.id, dirs)
 	w.coverage.hit("fault: a broker comes back with an empty disk")
 	w.crashes++
 	h.wipe(dirs...)
@@ -132,11 +132,11 @@ func (w *world) split(h *host) {
 		}
 		how := w.rng.IntN(3)
 		if how != 1 {
-			w.lines.say("from %d to %d is blocked for %s", h.id, other.id, d)
+			w.lines.logf("from %d to %d is blocked for %s", h.id, other.id, d)
 			w.after(d, w.net.Block(h.id, other.id))
 		}
 		if how != 2 {
-			w.lines.say("from %d to %d is blocked for %s", other.id, h.id, d)
+			w.lines.logf("from %d to %d is blocked for %s", other.id, h.id, d)
 			w.after(d, w.net.Block(other.id, h.id))
 		}
 	}
@@ -145,7 +145,7 @@ func (w *world) split(h *host) {
 // freeze blocks all of a host's traffic, as if its process were paused.
 func (w *world) freeze(h *host) {
 	d := w.upTo(15 * time.Second)
-	w.lines.say("node %d is paused for %s", h.id, d)
+	w.lines.logf("node %d is paused for %s", h.id, d)
 	for _, other := range append(w.hosts, &host{id: clientHost}) {
 		if other.id != h.id {
 			w.after(d, w.net.Block(h.id, other.id))
@@ -155,7 +155,7 @@ func (w *world) freeze(h *host) {
 }
 
 // breakDisk makes disk operations fail, until the next start at the latest.
-func (w *world) breakDisk(h *host, l *life) {
+func (w *world) breakDisk(h *host, l *process) {
 	if l == nil || w.downNow() >= 2 {
 		return
 	}
@@ -169,7 +169,7 @@ func (w *world) breakDisk(h *host, l *life) {
 	case 2:
 		b.kind, b.err = vfs.OpSync, syscall.EIO
 	}
-	w.lines.say("disk %s of node %d fails for %s: %s %v", b.part, h.id, d, b.kind, b.err)
+	w.lines.logf("disk %s of node %d fails for %s: %s %v", b.part, h.id, d, b.kind, b.err)
 	l.broken.Store(b)
 	w.after(d, func() {
 		l.broken.Store(nil)
@@ -183,10 +183,10 @@ func (w *world) pauseOf(id int) time.Duration { return time.Duration(id) * time.
 
 // ghost delivers a dead process's delayed fetches after the broker has restarted with a shorter log. Leaders must
 // ignore them (KIP-903).
-func (w *world) ghost(h *host, was *life, epoch int64) {
+func (w *world) ghost(h *host, was *process, epoch int64) {
 	c := w.newClient("ghost", uint64(was.number)<<8|uint64(h.id))
 	defer c.close()
-	var l *life
+	var l *process
 	for l = h.now(); l == nil || l == was || !l.ready.Load(); l = h.now() {
 		select {
 		case <-w.quiet:
@@ -204,7 +204,7 @@ func (w *world) ghost(h *host, was *life, epoch int64) {
 			t := kmsg.NewFetchRequestTopic()
 			t.Topic, t.TopicID, t.Partitions = q.topic, q.id, append(t.Partitions, q.partition)
 			req.Topics = append(req.Topics, t)
-			if resp, err := c.ask(w.load, q.leader, 2*time.Second, req); err == nil {
+			if resp, err := c.request(w.load, q.leader, 2*time.Second, req); err == nil {
 				if r := resp.(*kmsg.FetchResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
 					w.ghostsServed.Add(1)
 				}

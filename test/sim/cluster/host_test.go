@@ -30,17 +30,17 @@ type host struct {
 	w  *world
 	id int
 
-	mu    sync.Mutex
-	disks *vfs.Mem
-	life  *life
-	lives int
-	down  bool      // stopped on purpose; a restart is scheduled
-	loss  time.Time // last loss of unsynced data
-	wiped time.Time // when a disk was replaced last
+	mu      sync.Mutex
+	disks   *vfs.Mem
+	process *process
+	lives   int
+	down    bool      // stopped on purpose; a restart is scheduled
+	loss    time.Time // last loss of unsynced data
+	wiped   time.Time // when a disk was replaced last
 }
 
 // process is one incarnation of a node.
-type life struct {
+type process struct {
 	h      *host
 	number int
 	net    *simnet.Host
@@ -108,20 +108,20 @@ func (h *host) start() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.down = false
-	if h.life != nil || h.w.over.Load() {
+	if h.process != nil || h.w.over.Load() {
 		return
 	}
 	h.w.net.PowerOn(h.id)
 	h.lives++
-	l := &life{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
+	l := &process{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.fault.Watch(l.operation)
-	h.life = l
+	h.process = l
 	h.w.running.Go(func() { l.run(h.w.nodeConfig(h.id)) })
 }
 
 // operation returns the failure to inject into op, if any.
-func (l *life) operation(op vfs.Operation) *vfs.Failure {
+func (l *process) operation(op vfs.Operation) *vfs.Failure {
 	b := l.broken.Load()
 	if b == nil || !strings.Contains(op.Name, b.part) {
 		return nil
@@ -140,7 +140,7 @@ func (l *life) operation(op vfs.Operation) *vfs.Failure {
 	return f
 }
 
-func (l *life) run(c *config.Broker) {
+func (l *process) run(c *config.Broker) {
 	h := l.h
 	defer close(l.ended)
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
@@ -156,7 +156,7 @@ func (l *life) run(c *config.Broker) {
 		}
 	}
 	if l.ctx.Err() == nil {
-		h.w.lines.say("node %d ends by itself: %v", h.id, err)
+		h.w.lines.logf("node %d ends by itself: %v", h.id, err)
 		h.w.endedByItself.Add(1)
 		go h.crash(l, vfs.LoseNothing, false, time.Second)
 		<-l.ctx.Done()
@@ -172,9 +172,9 @@ func (l *life) run(c *config.Broker) {
 }
 
 // crash kills a process, drops unsynced data according to loss, and restarts it after pause.
-func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool {
+func (h *host) crash(l *process, loss vfs.Loss, off bool, pause time.Duration) bool {
 	h.mu.Lock()
-	if l == nil || h.life != l {
+	if l == nil || h.process != l {
 		h.mu.Unlock()
 		return false
 	}
@@ -183,7 +183,7 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 	if loss != vfs.LoseNothing {
 		h.loss = time.Now()
 	}
-	h.life = nil
+	h.process = nil
 	h.down = true
 	h.mu.Unlock()
 	l.cancel()
@@ -194,7 +194,7 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 // stop shuts the process down cleanly and restarts it after pause.
 func (h *host) stop(pause time.Duration) {
 	h.mu.Lock()
-	l := h.life
+	l := h.process
 	if l == nil || !l.ready.Load() || h.down {
 		h.mu.Unlock()
 		return
@@ -205,12 +205,12 @@ func (h *host) stop(pause time.Duration) {
 	l.node.Load().Stop()
 	close(l.stopping)
 	h.mu.Lock()
-	if h.life != l {
+	if h.process != l {
 		h.mu.Unlock()
 		return // it crashed meanwhile
 	}
 	l.net.Disconnect(false)
-	h.life = nil
+	h.process = nil
 	h.mu.Unlock()
 	l.cancel()
 	<-l.ended
@@ -247,10 +247,10 @@ func (h *host) lost(flushed bool) time.Time {
 	return h.loss
 }
 
-func (h *host) now() *life {
+func (h *host) now() *process {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.life
+	return h.process
 }
 
 // node returns the running node, or nil if none is assembled.
@@ -262,7 +262,7 @@ func (h *host) node() *node.Node {
 }
 
 // followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.
-func (l *life) followed(e replica.FollowEvent) {
+func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
 	if e.Cut == nil && !e.Answer.Diverging && e.Step == core.FollowAppend {
@@ -284,13 +284,13 @@ func (l *life) followed(e replica.FollowEvent) {
 }
 
 // leader wraps a fetcher's leader to inject delays and errors that Stele leaders never return.
-func (l *life) leader(id int32, inner replica.Leader) replica.Leader {
+func (l *process) leader(id int32, inner replica.Leader) replica.Leader {
 	return &badLeader{Leader: inner, l: l, rng: rand.New(rand.NewPCG(l.h.w.seed, uint64(l.h.id)<<32|uint64(l.number)<<16|uint64(id)))}
 }
 
 type badLeader struct {
 	replica.Leader
-	l   *life
+	l   *process
 	rng *rand.Rand
 }
 
@@ -312,7 +312,7 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 	if rotten := int(b.l.rotten.Load()); rotten > 0 {
 		for i := range answers {
 			if b.rng.IntN(1000) < rotten {
-				b.spoil(&answers[i], asked)
+				b.corrupt(&answers[i], asked)
 			}
 		}
 	}
@@ -339,7 +339,7 @@ func (b *badLeader) blur(a *replica.Followed) {
 }
 
 // corrupt damages a response in a way that a follower must tolerate.
-func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
+func (b *badLeader) corrupt(a *replica.Followed, asked []replica.FollowQuery) {
 	if a.Err != nil || a.Diverging {
 		return
 	}

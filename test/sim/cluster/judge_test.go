@@ -10,9 +10,9 @@ import (
 )
 
 // checker verifies the invariants on every replica of every partition.
-type judge struct {
+type checker struct {
 	w       *world
-	truth   map[place]known
+	truth   map[recordKey]known
 	mirrors map[mirrorKey]*mirror
 	buffer  []byte
 
@@ -21,7 +21,7 @@ type judge struct {
 }
 
 // recordKey identifies a record that must be identical on all replicas (P4, P7).
-type place struct {
+type recordKey struct {
 	partition *partitionState
 	offset    int64
 	epoch     int32
@@ -39,7 +39,7 @@ type known struct {
 
 // mirror is the checker's copy of a replica's log.
 type mirror struct {
-	l       *life
+	l       *process
 	p       *replica.Partition
 	start   int64 // the log start seen last
 	startIn int32 // a leader epoch in or after which it was set
@@ -49,7 +49,7 @@ type mirror struct {
 }
 
 type mirrorKey struct {
-	l *life
+	l *process
 	p *partitionState
 }
 
@@ -74,8 +74,8 @@ type evidence struct {
 	at  time.Time // when it was written, or before
 }
 
-func newJudge(w *world) *judge {
-	return &judge{w: w, truth: map[place]known{}, mirrors: map[mirrorKey]*mirror{}}
+func newChecker(w *world) *checker {
+	return &checker{w: w, truth: map[recordKey]known{}, mirrors: map[mirrorKey]*mirror{}}
 }
 
 // end is the offset after the last record of the mirror.
@@ -96,7 +96,7 @@ func (m *mirror) at(offset int64) (entry, bool) {
 }
 
 // check verifies the new records in all logs, or all records if whole is set.
-func (j *judge) look(whole bool) error {
+func (j *checker) check(whole bool) error {
 	j.looks++
 	for key := range j.mirrors {
 		if key.l.h.now() != key.l || key.p.topic.deleted {
@@ -154,7 +154,7 @@ func (j *judge) look(whole bool) error {
 }
 
 // read brings the mirror of a replica up to date. nil: the replica went away meanwhile.
-func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
+func (j *checker) read(l *process, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
@@ -229,7 +229,7 @@ func same(raw []byte, e entry, ids bool) (is bool) {
 	return is
 }
 
-func (j *judge) space() []byte {
+func (j *checker) space() []byte {
 	if j.buffer == nil {
 		j.buffer = make([]byte, 0, 64<<10)
 	}
@@ -237,7 +237,7 @@ func (j *judge) space() []byte {
 }
 
 // take adds a batch to a mirror (P1) and compares it with the other replicas (P4, P7).
-func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
+func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 	if len(b.records) == 0 {
 		return nil
 	}
@@ -257,7 +257,7 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 			}
 			k.before, k.beforeIn = last.offset, last.epoch
 		}
-		at := place{p, e.offset, e.epoch}
+		at := recordKey{p, e.offset, e.epoch}
 		old, seen := j.truth[at]
 		switch {
 		case !seen || old.begins && !k.begins && old.id == k.id && old.crc == k.crc:
@@ -274,7 +274,7 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 
 // leads checks that a leader is unique (P3), has all committed records (P5), and exposes only records that the ISR has
 // (P6).
-func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
+func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
 	if leader, ok := p.leaders[role.LeaderEpoch]; ok && int(leader) != m.l.h.id {
 		return fmt.Errorf("P3: the controllers have made broker %d leader of that epoch", leader)
 	} else if !ok {
@@ -314,7 +314,7 @@ func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) e
 }
 
 // has checks that a leader's log contains a committed record.
-func (j *judge) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
+func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
 	if v.judgedIn >= epoch || v.offset < m.start {
 		return nil
 	}

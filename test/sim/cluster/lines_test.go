@@ -46,12 +46,12 @@ func (l *lines) add(one line) {
 }
 
 // logf adds a line from the simulator.
-func (l *lines) say(format string, args ...any) {
+func (l *lines) logf(format string, args ...any) {
 	l.add(line{who: "sim", text: fmt.Sprintf(format, args...)})
 }
 
-func (l *lines) handler(host, life int) slog.Handler {
-	return &lineHandler{l: l, who: fmt.Sprintf("n%d.%d", host, life)}
+func (l *lines) handler(host, process int) slog.Handler {
+	return &lineHandler{l: l, who: fmt.Sprintf("n%d.%d", host, process)}
 }
 
 type lineHandler struct {

@@ -12,7 +12,7 @@ import (
 )
 
 // groupCommits tracks a group's commits. Only a partition's owner in the current generation can commit it.
-type ledger struct {
+type groupCommits struct {
 	mu    sync.Mutex
 	state map[int32]*committed
 }
@@ -20,7 +20,7 @@ type ledger struct {
 // member is a consumer in a group, by the classic protocol.
 type member struct {
 	*consumer
-	ledger *ledger
+	groupCommits *groupCommits
 
 	id         string
 	generation int32
@@ -73,7 +73,7 @@ func (m *member) join(ctx context.Context) bool {
 	var r *kmsg.JoinGroupResponse
 	for range 2 {
 		req.MemberID = m.id
-		resp, err := m.ask(ctx, m.commits.coord, 15*time.Second, req)
+		resp, err := m.request(ctx, m.commits.coord, 15*time.Second, req)
 		if err != nil {
 			m.commits.coord = 0
 			return false
@@ -103,7 +103,7 @@ func (m *member) join(ctx context.Context) bool {
 			sync.GroupAssignment = append(sync.GroupAssignment, a)
 		}
 	}
-	resp, err := m.ask(ctx, m.commits.coord, 15*time.Second, sync)
+	resp, err := m.request(ctx, m.commits.coord, 15*time.Second, sync)
 	if err != nil {
 		m.commits.coord = 0
 		return false
@@ -141,7 +141,7 @@ func (m *member) heartbeat(ctx context.Context) bool {
 	}
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group, req.Generation, req.MemberID = m.group, m.generation, m.id
-	resp, err := m.ask(ctx, m.commits.coord, 3*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 3*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
 		return true // the coordinator may have moved
@@ -156,7 +156,7 @@ func (m *member) leave(ctx context.Context) {
 	one.MemberID = m.id
 	req.Members = append(req.Members, one)
 	if m.commits.coord > 0 {
-		_, _ = m.ask(ctx, m.commits.coord, 3*time.Second, req)
+		_, _ = m.request(ctx, m.commits.coord, 3*time.Second, req)
 	}
 	m.generation, m.id = -1, ""
 }
@@ -181,7 +181,7 @@ func (m *member) resume(ctx context.Context) bool {
 	gt.Topic, gt.TopicID, gt.Partitions = m.kind.name, m.topic, m.assigned
 	g.Topics = append(g.Topics, gt)
 	req.Groups = append(req.Groups, g)
-	resp, err := m.ask(ctx, m.commits.coord, 5*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 5*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
 		return false
@@ -198,7 +198,7 @@ func (m *member) resume(ctx context.Context) bool {
 		if p.Metadata != nil {
 			got.text = *p.Metadata
 		}
-		m.judge(p.Partition, got)
+		m.check(p.Partition, got)
 		if p.Offset >= 0 {
 			m.positions[p.Partition] = position{offset: p.Offset, epoch: p.LeaderEpoch, set: true}
 		}
@@ -207,11 +207,11 @@ func (m *member) resume(ctx context.Context) bool {
 }
 
 // check compares a fetched offset with the group's commits.
-func (m *member) judge(partition int32, got oneCommit) {
+func (m *member) check(partition int32, got oneCommit) {
 	unclean := m.w.uncleanOffsets()
-	m.ledger.mu.Lock()
-	defer m.ledger.mu.Unlock()
-	s := m.ledger.state[partition]
+	m.groupCommits.mu.Lock()
+	defer m.groupCommits.mu.Unlock()
+	s := m.groupCommits.state[partition]
 	if s == nil || s.last == nil {
 		return
 	}
@@ -239,17 +239,17 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 		return true
 	}
 	at := m.positions[partition]
-	m.ledger.mu.Lock()
-	s := m.ledger.state[partition]
+	m.groupCommits.mu.Lock()
+	s := m.groupCommits.state[partition]
 	if s == nil {
 		s = &committed{}
-		m.ledger.state[partition] = s
+		m.groupCommits.state[partition] = s
 	}
 	s.count++
 	one := &oneCommit{at.offset, at.epoch, fmt.Sprintf("%s-%d", m.name, s.count)}
 	// Another member may fetch this commit before it is acknowledged.
 	s.unsure = append(s.unsure, one)
-	m.ledger.mu.Unlock()
+	m.groupCommits.mu.Unlock()
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation, req.MemberID = m.group, m.generation, m.id
 	rp := kmsg.NewOffsetCommitRequestTopicPartition()
@@ -257,7 +257,7 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	rt := kmsg.NewOffsetCommitRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = m.kind.name, m.topic, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	resp, err := m.ask(ctx, m.commits.coord, 5*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 5*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
 		return true
@@ -272,8 +272,8 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	}
 	unclean := m.w.uncleanOffsets()
 	_, there := m.w.offsets()
-	m.ledger.mu.Lock()
-	defer m.ledger.mu.Unlock()
+	m.groupCommits.mu.Lock()
+	defer m.groupCommits.mu.Unlock()
 	s.last, s.unclean, s.there = one, unclean, there
 	m.w.committed.Add(1)
 	return true

@@ -32,7 +32,7 @@ type world struct {
 	lines       *lines
 	kinds       []*topicKind
 	decided     *decisions
-	judge       *judge
+	checker     *checker
 	coverage    *coverage
 	quiet       chan struct{} // closed when faults end, to trigger pending repairs
 	running     sync.WaitGroup
@@ -72,7 +72,7 @@ func newWorld(seed uint64, c *coverage) *world {
 		},
 	}
 	w.eligible = seed%4 != 0
-	w.decided, w.judge = newDecisions(w), newJudge(w)
+	w.decided, w.checker = newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
 	for id := 1; id <= 4; id++ {
 		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem()})
@@ -99,7 +99,7 @@ func (w *world) fail(err error) {
 func (w *world) failLocked(err error) {
 	if w.err == nil {
 		w.err = err
-		w.lines.say("FAILED: %v", err)
+		w.lines.logf("FAILED: %v", err)
 	}
 }
 
@@ -151,7 +151,7 @@ func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32,
 	}
 	// The leader has stopped or resigned since responding, or it acknowledged records that it lacks.
 	w.unplaced.Add(1)
-	w.lines.say("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
+	w.lines.logf("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.decided.follow(); err != nil {
@@ -321,8 +321,8 @@ func (w *world) run() {
 	end := time.Now().Add(faultTime)
 	for time.Now().Before(end) && w.failure() == nil {
 		time.Sleep(time.Duration(200+w.rng.IntN(2500)) * time.Millisecond)
-		w.disturb()
-		w.look(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
+		w.injectFault()
+		w.check(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
 	}
 	if w.failure() != nil {
 		return
@@ -333,10 +333,10 @@ func (w *world) run() {
 	w.converge()
 }
 
-func (w *world) look(whole bool) {
+func (w *world) check(whole bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err := w.judge.look(whole); err != nil {
+	if err := w.checker.check(whole); err != nil {
 		w.failLocked(err)
 	}
 }
@@ -349,7 +349,7 @@ func (w *world) prepare() bool {
 		time.Sleep(time.Second)
 		missing := 0
 		for _, k := range w.kinds {
-			w.look(false)
+			w.check(false)
 			if t := w.decided.names[k.name]; t == nil || len(t.partitions) < k.partitions {
 				missing++
 				_ = w.createTopic(c, k)
@@ -373,12 +373,12 @@ func (w *world) disableEligible() {
 		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
 		f.Feature, f.MaxVersionLevel, f.UpgradeType = metadata.FeatureELR, 0, 2
 		req.FeatureUpdates = append(req.FeatureUpdates, f)
-		resp, err := c.ask(context.Background(), c.anyNode(), 5*time.Second, req)
+		resp, err := c.request(context.Background(), c.anyNode(), 5*time.Second, req)
 		if err == nil && resp.(*kmsg.UpdateFeaturesResponse).ErrorCode == 0 {
 			return
 		}
 		if r, ok := resp.(*kmsg.UpdateFeaturesResponse); ok && r.ErrorMessage != nil {
-			w.lines.say("features: error %d, %s", r.ErrorCode, *r.ErrorMessage)
+			w.lines.logf("features: error %d, %s", r.ErrorCode, *r.ErrorMessage)
 		}
 		time.Sleep(time.Second)
 	}
@@ -404,7 +404,7 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 		set("flush.messages", "1")
 	}
 	req.Topics = append(req.Topics, t)
-	resp, err := c.ask(context.Background(), c.anyNode(), 5*time.Second, req)
+	resp, err := c.request(context.Background(), c.anyNode(), 5*time.Second, req)
 	if err != nil {
 		return err
 	}
@@ -443,16 +443,16 @@ func (w *world) startClients() {
 func (w *world) startAdmin() {
 	a := &admin{client: w.newClient("admin", 50)}
 	w.running.Go(func() { a.run(w.load) })
-	book := &ledger{state: map[int32]*committed{}}
+	book := &groupCommits{state: map[int32]*committed{}}
 	for n := range uint64(2) {
-		m := &member{ledger: book, consumer: &consumer{client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members", pace: 900 * time.Millisecond}}
+		m := &member{groupCommits: book, consumer: &consumer{client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members", pace: 900 * time.Millisecond}}
 		w.running.Go(func() { m.run(w.load) })
 	}
 }
 
 // heal ends all faults.
 func (w *world) heal() {
-	w.lines.say("healing")
+	w.lines.logf("healing")
 	close(w.quiet)
 	for _, h := range w.hosts {
 		w.net.Delay(h.id, 0)
@@ -473,13 +473,13 @@ func (w *world) converge() {
 	why := ""
 	for began := time.Now(); time.Since(began) < healTime; {
 		time.Sleep(2 * time.Second)
-		w.look(false)
+		w.check(false)
 		if w.failure() != nil {
 			return
 		}
-		if why = w.notWhole(); why == "" {
-			w.look(true)
-			w.census()
+		if why = w.notConverged(); why == "" {
+			w.check(true)
+			w.checkFinal()
 			return
 		}
 		operator.giveUpWipedLeaders(context.Background())
@@ -488,7 +488,7 @@ func (w *world) converge() {
 }
 
 // notConverged returns why the cluster has not converged, or "".
-func (w *world) notWhole() string {
+func (w *world) notConverged() string {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {
 			return fmt.Sprintf("node %d is not ready", h.id)
@@ -522,7 +522,7 @@ func (w *world) notWhole() string {
 }
 
 // checkFinal checks that replicas are identical and hold every committed record once, in producer order.
-func (w *world) census() {
+func (w *world) checkFinal() {
 	for _, t := range w.decided.topics {
 		if t.deleted || w.failure() != nil {
 			continue
@@ -530,7 +530,7 @@ func (w *world) census() {
 		for _, p := range t.partitions {
 			var first *mirror
 			for _, id := range p.replicas {
-				m := w.judge.mirrors[mirrorKey{w.hosts[id-1].now(), p}]
+				m := w.checker.mirrors[mirrorKey{w.hosts[id-1].now(), p}]
 				if m == nil {
 					w.fail(fmt.Errorf("census: %s on broker %d was not read", p, id))
 					return
@@ -597,7 +597,7 @@ func (w *world) end() {
 	w.over.Store(true)
 	for _, h := range w.hosts {
 		h.mu.Lock()
-		l := h.life
+		l := h.process
 		h.mu.Unlock()
 		if l != nil {
 			l.cancel()

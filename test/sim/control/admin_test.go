@@ -49,7 +49,7 @@ func (a *admin) try(r *request, op *operation, called time.Duration, attempts in
 		a.leader = pick(a.w.loop, a.w.serverIDs)
 	}
 	rest := func() { a.w.after(a.w.between(0, 700*time.Millisecond), a.next) }
-	r.send(a.id, a.leader, 3*time.Second, func(x answer, ok bool) {
+	r.send(a.id, a.leader, 3*time.Second, func(x response, ok bool) {
 		if !ok || x.err != nil && !isFault(x.err) {
 			a.leader = -1
 		}
@@ -74,7 +74,7 @@ func isFault(err error) bool {
 	return errors.As(err, &fault)
 }
 
-func (op *operation) result(x answer) output {
+func (op *operation) result(x response) output {
 	if x.err != nil {
 		return output{fault: cause(x.err)}
 	}

@@ -48,7 +48,7 @@ type loading struct {
 	bytes []byte
 }
 
-func (b *broker) alive(life int) bool { return b.up && b.life == life }
+func (b *broker) alive(incarnation int) bool { return b.up && b.life == incarnation }
 
 func (b *broker) start() {
 	if b.up {
@@ -78,7 +78,7 @@ func (b *broker) crash(clean bool) {
 		b.w.count("broker crashes")
 	}
 	b.w.note("broker %d ends, clean %v", b.id, clean)
-	life, epoch := b.life, b.epoch
+	incarnation, epoch := b.life, b.epoch
 	// The active controller sees the connection close and probes the listener.
 	for _, id := range b.w.serverIDs {
 		s := b.w.servers[id]
@@ -87,7 +87,7 @@ func (b *broker) crash(clean bool) {
 		}
 		r := &request{w: b.w, what: "the loss of a broker's connection", run: func(c *controller.Controller, at controller.At) controller.Result {
 			c.BrokerConnectionLost(at.Now, b.id)
-			if b.life == life {
+			if b.life == incarnation {
 				c.BrokerListenerRefused(b.id)
 			}
 			return controller.Result{}
@@ -99,7 +99,7 @@ func (b *broker) crash(clean bool) {
 		})
 	}
 	b.w.after(b.w.between(50*time.Millisecond, 12*time.Second), func() {
-		if b.life == life {
+		if b.life == incarnation {
 			b.start()
 		}
 	})
@@ -114,18 +114,18 @@ func (b *broker) target() int32 {
 }
 
 // follow fetches the metadata log, as an observer.
-func (b *broker) follow(life int) {
-	if !b.alive(life) {
+func (b *broker) follow(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
 	to := b.target()
-	next := func(d time.Duration) { b.w.after(d, func() { b.follow(life) }) }
+	next := func(d time.Duration) { b.w.after(d, func() { b.follow(incarnation) }) }
 	lost := func() {
 		b.leader = -1
 		next(b.w.between(20*time.Millisecond, 100*time.Millisecond))
 	}
 	if b.loading != nil {
-		b.fetchSnapshot(life, to, next, lost)
+		b.fetchSnapshot(incarnation, to, next, lost)
 		return
 	}
 	req := kmsg.NewPtrFetchRequest()
@@ -141,7 +141,7 @@ func (b *broker) follow(life int) {
 		b.w.servers[to].fetch(req, answer)
 	}, func(answer any, ok bool) {
 		switch {
-		case !b.alive(life):
+		case !b.alive(incarnation):
 		case !ok:
 			lost()
 		default:
@@ -245,7 +245,7 @@ func (b *broker) apply(one record.Batch) {
 }
 
 // fetchSnapshot fetches the next piece of a snapshot.
-func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), lost func()) {
+func (b *broker) fetchSnapshot(incarnation int, to int32, next func(time.Duration), lost func()) {
 	l := b.loading
 	req := kmsg.NewPtrFetchSnapshotRequest()
 	req.Version, req.ClusterID, req.ReplicaID, req.MaxBytes = 1, new(clusterID), b.id, 1000+b.w.rng.Int32N(10_000)
@@ -262,7 +262,7 @@ func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), los
 	b.w.net.call(b.id, to, callWithin, func(answer func(any)) {
 		b.w.servers[to].fetchSnapshot(req, answer)
 	}, func(answer any, ok bool) {
-		if !b.alive(life) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if !ok {
@@ -328,13 +328,13 @@ func (b *broker) fencing(epoch int64) func(*metadata.Image) error {
 }
 
 // heartbeat registers, and keeps the registration alive.
-func (b *broker) heartbeat(life int) {
-	if !b.alive(life) {
+func (b *broker) heartbeat(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
-	next := func(d time.Duration) { b.w.after(d, func() { b.heartbeat(life) }) }
+	next := func(d time.Duration) { b.w.after(d, func() { b.heartbeat(incarnation) }) }
 	if b.epoch < 0 {
-		b.register(life, next)
+		b.register(incarnation, next)
 		return
 	}
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
@@ -345,8 +345,8 @@ func (b *broker) heartbeat(life int) {
 	r := &request{w: b.w, what: "a heartbeat", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.Heartbeat(at, req)
 	}}
-	r.send(b.id, b.target(), 4500*time.Millisecond, func(a answer, ok bool) {
-		if !b.alive(life) {
+	r.send(b.id, b.target(), 4500*time.Millisecond, func(a response, ok bool) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if !ok || a.err != nil {
@@ -369,7 +369,7 @@ func (b *broker) heartbeat(life int) {
 	})
 }
 
-func (b *broker) register(life int, next func(time.Duration)) {
+func (b *broker) register(incarnation int, next func(time.Duration)) {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.Version, req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = 4, b.id, clusterID, b.incarnation, b.last
 	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: "PLAINTEXT", Host: "broker", Port: uint16(b.id)}}
@@ -389,8 +389,8 @@ func (b *broker) register(life int, next func(time.Duration)) {
 		}
 		return nil
 	}
-	r.send(b.id, b.target(), 3*time.Second, func(a answer, ok bool) {
-		if !b.alive(life) {
+	r.send(b.id, b.target(), 3*time.Second, func(a response, ok bool) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if ok && a.err == nil {
@@ -404,11 +404,11 @@ func (b *broker) register(life int, next func(time.Duration)) {
 }
 
 // lead acts as a partition leader that periodically requests ISR changes.
-func (b *broker) lead(life int) {
-	if !b.alive(life) {
+func (b *broker) lead(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
-	b.w.after(b.w.between(100*time.Millisecond, 1500*time.Millisecond), func() { b.lead(life) })
+	b.w.after(b.w.between(100*time.Millisecond, 1500*time.Millisecond), func() { b.lead(incarnation) })
 	if b.epoch < 0 || b.fenced {
 		return
 	}
@@ -482,7 +482,7 @@ func (b *broker) alter() {
 		}
 		return fencing(before)
 	}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {})
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {})
 }
 
 func (b *broker) allocate() {
@@ -491,7 +491,7 @@ func (b *broker) allocate() {
 	r := &request{w: b.w, what: "AllocateProducerIds", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AllocateProducerIDs(at, req)
 	}}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {
 		if !ok || a.err != nil {
 			return
 		}
@@ -524,5 +524,5 @@ func (b *broker) assign() {
 	r := &request{w: b.w, what: "AssignReplicasToDirs", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AssignReplicasToDirs(at, req)
 	}}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {})
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {})
 }

@@ -146,13 +146,13 @@ func (w *world) settle() {
 	if w.err != nil {
 		return
 	}
-	if err := w.rested(mark, answered); err != nil {
+	if err := w.converged(mark, answered); err != nil {
 		w.fail("after %v of calm: %v", calmFor, err)
 	}
 }
 
 // converged returns an error unless the cluster is stable and every node has reached offset mark.
-func (w *world) rested(mark int64, answered int) error {
+func (w *world) converged(mark int64, answered int) error {
 	if n := len(w.check.late); n > 0 {
 		return fmt.Errorf("%d things were answered that nobody has committed", n)
 	}
@@ -250,7 +250,7 @@ func TestM060_ControlSim(t *testing.T) {
 	t.Logf("%d runs in %v: %v", runs, time.Since(began).Round(time.Second), sum)
 }
 
-func TestControlSimRepeatsToTheBit(t *testing.T) {
+func TestControlSimIsDeterministic(t *testing.T) {
 	// One seed gives one history.
 	a, b := run(t, 7, 2*time.Minute), run(t, 7, 2*time.Minute)
 	if a.hash != b.hash || a.report() != b.report() || fmt.Sprint(a.err) != fmt.Sprint(b.err) {

@@ -76,19 +76,19 @@ type server struct {
 	shown  time.Duration
 	rate   int64
 
-	life      int // process incarnation
-	up        bool
-	core      *quorum.Core
-	formation *quorum.Formation
-	downloads map[int32]*quorum.Download
-	inbox     []func() error
-	asked     []*quorum.Request
-	writing   func() // a snapshot that is yet to be written
-	running   bool
-	busyUntil time.Duration
-	again     bool          // a run is due at busyUntil
-	wakeAt    time.Duration // when the process wakes by itself
-	lag       time.Duration // how long the disk took in this turn
+	incarnation int // process incarnation
+	up          bool
+	core        *quorum.Core
+	formation   *quorum.Formation
+	downloads   map[int32]*quorum.Download
+	inbox       []func() error
+	asked       []*quorum.Request
+	writing     func() // a snapshot that is yet to be written
+	running     bool
+	busyUntil   time.Duration
+	again       bool          // a run is due at busyUntil
+	wakeAt      time.Duration // when the process wakes by itself
+	lag         time.Duration // how long the disk took in this turn
 
 	// Faults of the disk.
 	crashIn int // writes until power loss; 0 disables
@@ -163,7 +163,7 @@ func (s *server) start() {
 		return
 	}
 	w := s.w
-	s.life++
+	s.incarnation++
 	s.up, s.dying, s.failing, s.crashIn, s.failIn, s.slow = true, false, false, 0, 0, 0
 	s.booted, s.shown, s.rate = w.now, w.now+w.between(0, 10*time.Second)-5*time.Second, 950+w.rng.Int64N(101)
 	if w.calm {
@@ -192,7 +192,7 @@ func (s *server) boot() error {
 		return s.open()
 	}
 	s.formation = quorum.NewFormation(s.voter, s.w.static)
-	s.askAround(s.life)
+	s.pollVoters(s.incarnation)
 	return nil
 }
 
@@ -241,8 +241,8 @@ func (s *server) formatNoVoter() error {
 }
 
 // pollVoters requests the other voters' state until the quorum is formed.
-func (s *server) askAround(life int) {
-	if !s.alive(life) || s.formation == nil {
+func (s *server) pollVoters(incarnation int) {
+	if !s.alive(incarnation) || s.formation == nil {
 		return
 	}
 	for _, id := range s.w.static {
@@ -268,13 +268,13 @@ func (s *server) askAround(life int) {
 			}
 			answer(func() { s.formation.Heard(who, said) })
 		}, func(answer any, ok bool) {
-			if ok && s.alive(life) && s.formation != nil {
+			if ok && s.alive(incarnation) && s.formation != nil {
 				answer.(func())()
 				s.decide()
 			}
 		})
 	}
-	s.w.after(50*time.Millisecond, func() { s.askAround(life) })
+	s.w.after(50*time.Millisecond, func() { s.pollVoters(incarnation) })
 }
 
 // decide acts on the outcome of quorum formation.
@@ -309,7 +309,7 @@ func (s *server) decide() {
 
 func (s *server) open() error {
 	s.formation = nil
-	life := s.life
+	incarnation := s.incarnation
 	core, err := quorum.OpenCore(quorum.Options{
 		FS: s.disk, Dir: metaDir, Identity: s.identity(),
 		Controller: controller.Options{NodeID: s.id, ClusterID: clusterID, Static: s.w.config, Rand: rand.New(rand.NewPCG(s.w.rng.Uint64(), 1))},
@@ -317,7 +317,7 @@ func (s *server) open() error {
 			BytesBetween: 15_000, MaxInterval: 2 * time.Minute, RetentionBytes: 60_000, DeleteDelay: 5 * time.Second,
 		}},
 		Endpoints: s.voter().Endpoints, Transport: transport{s}, ErrorCode: codes, Now: s.clock, Logger: quiet,
-		Beside: func(work func()) { s.beside(life, work) },
+		Beside: func(work func()) { s.beside(incarnation, work) },
 	})
 	if err != nil {
 		return err
@@ -335,10 +335,10 @@ func (s *server) open() error {
 }
 
 // beside simulates a background snapshot write with delayed completion.
-func (s *server) beside(life int, work func()) {
+func (s *server) beside(incarnation int, work func()) {
 	s.writing = work
 	s.w.after(s.w.between(0, 30*time.Millisecond), func() {
-		if !s.alive(life) {
+		if !s.alive(incarnation) {
 			return
 		}
 		s.writing = nil
@@ -349,14 +349,14 @@ func (s *server) beside(life int, work func()) {
 		}
 		s.w.count("snapshots")
 		s.w.after(s.w.between(0, 30*time.Millisecond), func() {
-			if s.alive(life) {
+			if s.alive(incarnation) {
 				s.post(s.core.SnapshotWritten)
 			}
 		})
 	})
 }
 
-func (s *server) alive(life int) bool { return s.up && s.life == life }
+func (s *server) alive(incarnation int) bool { return s.up && s.incarnation == incarnation }
 
 // post queues f for the process's next step.
 func (s *server) post(f func() error) {
@@ -367,7 +367,7 @@ func (s *server) post(f func() error) {
 }
 
 // submit queues a request for the controller.
-func (s *server) ask(r *quorum.Request) {
+func (s *server) submit(r *quorum.Request) {
 	s.asked = append(s.asked, r)
 	s.run()
 }
@@ -380,9 +380,9 @@ func (s *server) run() {
 	if s.busyUntil > s.w.now {
 		if !s.again {
 			s.again = true
-			life := s.life
+			incarnation := s.incarnation
 			s.w.at(s.busyUntil, func() {
-				if s.alive(life) {
+				if s.alive(incarnation) {
 					s.again = false
 					s.run()
 				}
@@ -433,9 +433,9 @@ func (s *server) sleep() {
 		return
 	}
 	s.wakeAt = at
-	life := s.life
+	incarnation := s.incarnation
 	s.w.at(at, func() {
-		if s.alive(life) && s.wakeAt == at {
+		if s.alive(incarnation) && s.wakeAt == at {
 			s.wakeAt = -1
 			s.run()
 		}
@@ -495,7 +495,7 @@ func (s *server) close(cause error) error {
 }
 
 func (s *server) end(loss vfs.Loss) {
-	life, voter := s.life, s.voter()
+	incarnation, voter := s.incarnation, s.voter()
 	s.writing = nil
 	s.up, s.core, s.formation, s.inbox, s.asked = false, nil, nil, nil, nil
 	if loss != vfs.LoseNothing {
@@ -508,13 +508,13 @@ func (s *server) end(loss vfs.Loss) {
 			continue
 		}
 		s.w.net.once(s.id, peer.id, func() {
-			if s.life == life && !s.up {
+			if s.incarnation == incarnation && !s.up {
 				peer.post(func() error { return peer.core.VoterGone(voter) })
 			}
 		})
 	}
 	s.w.after(s.w.between(100*time.Millisecond, 8*time.Second), func() {
-		if s.life == life && !s.up {
+		if s.incarnation == incarnation && !s.up {
 			s.start()
 		}
 	})
@@ -529,9 +529,9 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 	if peer == nil || s.dying {
 		return
 	}
-	from, self, life := s.identity(), s.voter(), s.life
+	from, self, incarnation := s.identity(), s.voter(), s.incarnation
 	report := func(f func()) {
-		if s.alive(life) && s.core != nil {
+		if s.alive(incarnation) && s.core != nil {
 			s.post(func() error { f(); return nil })
 		}
 	}
@@ -557,7 +557,7 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 			continue
 		}
 		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() {
-			if peer.formation != nil && s.alive(life) && s.core != nil {
+			if peer.formation != nil && s.alive(incarnation) && s.core != nil {
 				peer.formation.Heard(from, s.core.Statement(self)) // every request carries the sender's statement
 				peer.decide()
 			}
@@ -611,18 +611,18 @@ func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done 
 		receive()
 	default:
 		s.downloads[from.NodeID] = d
-		s.fetchPiece(s.life, from.NodeID, d, m, receive, done)
+		s.fetchPiece(s.incarnation, from.NodeID, d, m, receive, done)
 	}
 }
 
 // fetchPiece fetches one piece of a snapshot after another.
-func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool)) {
+func (s *server) fetchPiece(incarnation int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool)) {
 	req := d.Request(s.identity(), int32(m.GetTerm()))
 	req.MaxBytes = 1000 + s.w.rng.Int32N(8000)
 	s.w.net.call(s.id, leader, callWithin, func(answer func(any)) {
 		s.w.servers[leader].fetchSnapshot(req, answer)
 	}, func(answer any, ok bool) {
-		if !s.alive(life) {
+		if !s.alive(incarnation) {
 			return
 		}
 		if !ok {
@@ -643,7 +643,7 @@ func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Me
 			s.w.count("snapshots fetched by controllers")
 			receive()
 		default:
-			s.fetchPiece(life, leader, d, m, receive, done)
+			s.fetchPiece(incarnation, leader, d, m, receive, done)
 		}
 	})
 }

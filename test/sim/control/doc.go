@@ -1,11 +1,8 @@
-// Package control holds the simulator of the control plane: the controllers' quorum, the controller and what brokers and
-// administrators ask of it, on one thread, from one seed, in virtual time, over a network and disks that fail on purpose.
+// Package control is a deterministic, single-threaded simulator of the control plane that runs in virtual time.
 //
-// What decides is real: internal/quorum's Core (raft, its storage, formation, voter changes, snapshots, the log as
-// observers fetch it) and internal/controller. Simulated are the machines around them: clocks that go wrong, processes
-// that stop and crash, disks that are slow, fail, lose what was not synced or are empty, connections that lose, delay,
-// repeat and reorder; and brokers' control side, scripted leaders and administrators.
+// It runs the real quorum.Core (Raft, storage, formation, voter changes, snapshots, observer fetches) and controller.
+// Brokers, admin clients, clocks, processes, disks and the network are simulated, with injected faults.
 //
-// After every step the checker compares what each controller holds as committed with the truth: the first that committed
-// an offset says what stands there. TestControlSim says what else it demands.
+// After every step the checker compares each controller's committed log with a reference log, which takes each offset
+// from the first controller to commit it. TestM060_ControlSim lists the other invariants.
 package control

@@ -95,9 +95,9 @@ func (w *world) troubleServer() {
 	default:
 		w.count("slow disks")
 		s.slow = w.between(5*time.Millisecond, 150*time.Millisecond)
-		life := s.life
+		incarnation := s.incarnation
 		w.after(w.between(2*time.Second, 12*time.Second), func() {
-			if s.life == life {
+			if s.incarnation == incarnation {
 				s.slow = 0
 			}
 		})

@@ -29,32 +29,32 @@ type request struct {
 }
 
 // response is the result seen by the client.
-type answer struct {
+type response struct {
 	reply any
 	err   error
 }
 
 // send delivers the request and passes the response to done, with ok false on timeout.
-func (r *request) send(from, to int32, within time.Duration, done func(a answer, ok bool)) {
+func (r *request) send(from, to int32, within time.Duration, done func(a response, ok bool)) {
 	s := r.w.servers[to]
 	r.w.net.call(from, to, within, func(reply func(any)) {
 		if !s.up || s.core == nil {
-			reply(answer{err: quorum.ErrBrokerNotAvailable})
+			reply(response{err: quorum.ErrBrokerNotAvailable})
 			return
 		}
 		r.give(s, reply)
 	}, func(a any, ok bool) {
 		if !ok {
-			done(answer{}, false)
+			done(response{}, false)
 			return
 		}
-		done(a.(answer), true)
+		done(a.(response), true)
 	})
 }
 
 func (r *request) give(s *server, reply func(any)) {
 	since := r.w.check.image.Epoch()
-	s.ask(&quorum.Request{
+	s.submit(&quorum.Request{
 		Run: func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 			r.ran, r.server, r.epoch, r.next, r.image = true, s.id, s.core.Status().LeaderEpoch, next, c.Image()
 			result := r.run(c, controller.At{Now: now, Next: next})
@@ -67,9 +67,9 @@ func (r *request) give(s *server, reply func(any)) {
 				r.w.fail("controller %d answers %s in epoch %d, which came when epoch %d had begun", s.id, r.what, r.epoch, since)
 			}
 			if err == nil && r.ran {
-				r.w.check.answered(r)
+				r.w.check.checkResponse(r)
 			}
-			reply(answer{value, err})
+			reply(response{value, err})
 		},
 	})
 }
@@ -101,7 +101,7 @@ func (k *checker) committedAs(r *request) bool {
 }
 
 // checkResponse checks a response against the reference log.
-func (k *checker) answered(r *request) {
+func (k *checker) checkResponse(r *request) {
 	k.claims = append(k.claims, claim{r.next + int64(len(r.records)), func() {
 		before := k.imageAt(r.next)
 		if before == nil || len(r.records) > 0 && !k.committedAs(r) {

@@ -46,7 +46,7 @@ type Host struct {
 
 func (n *Network) Attach(host int) *Host { return &Host{n: n, host: host} }
 
-func (n *Network) tellLocked() {
+func (n *Network) notifyLocked() {
 	close(n.changed)
 	n.changed = make(chan struct{})
 	for c := range n.conns {
@@ -64,7 +64,7 @@ func (n *Network) Block(from, to int) (heal func()) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		if n.blocked[way]--; n.blocked[way] == 0 {
-			n.tellLocked()
+			n.notifyLocked()
 		}
 	}
 }
@@ -126,7 +126,7 @@ func (n *Network) PowerOn(host int) {
 			c.resetLocked()
 		}
 	}
-	n.tellLocked()
+	n.notifyLocked()
 }
 
 func (n *Network) latencyLocked(from, to int) time.Duration {
@@ -149,7 +149,7 @@ func hostOf(addr string) (int, error) {
 var errUnplugged = errors.New("the process is dead")
 
 // dialTimeout bounds a dial to an unreachable host.
-const dialPatience = 60 * time.Second
+const dialTimeout = 60 * time.Second
 
 func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	n := a.n
@@ -157,7 +157,7 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, dialPatience)
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	n.mu.Lock()
 	wait := n.latencyLocked(a.host, to)
@@ -222,7 +222,7 @@ func (a *Host) Listen(_, addr string) (net.Listener, error) {
 	}
 	l := &listener{n: n, of: a, addr: addr, wake: make(chan struct{}, 1)}
 	n.listeners[addr] = l
-	n.tellLocked()
+	n.notifyLocked()
 	return l, nil
 }
 

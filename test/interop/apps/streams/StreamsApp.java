@@ -15,10 +15,11 @@ import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.Produced;
 
 /**
- * Two applications on Kafka Streams: "shout" has no state and passes on each line that does not begin
- * with a #, in capitals; "count" counts the words of all lines, with a store, its changelog and a repartition topic.
+ * Two Kafka Streams applications. "shout" is stateless and upper-cases each line that does not start with #. "count"
+ * counts words, using a store, a changelog and a repartition topic.
  *
- * <p>StreamsApp BOOTSTRAP shout|count FROM TO STATEDIR at_least_once|exactly_once_v2 runs until it is terminated, and says RUNNING when it does.
+ * <p>Usage: StreamsApp BOOTSTRAP shout|count FROM TO STATEDIR at_least_once|exactly_once_v2. It prints RUNNING once
+ * started and runs until terminated.
  */
 public class StreamsApp {
     public static void main(String[] args) throws Exception {
