@@ -58,7 +58,7 @@ func firstLine(cmd *exec.Cmd) string {
 	return line
 }
 
-// procField is the value of the first line "name : value" of a file.
+// procField returns the value of the first line "name : value" of a file.
 func procField(file, name string) string {
 	f, err := os.Open(file)
 	if err != nil {

@@ -11,10 +11,10 @@ import (
 // clockTick is the unit of CPU times in /proc on Linux, whatever the kernel's own.
 const clockTick = 10 * time.Millisecond
 
-// RSS is a process's resident memory in bytes.
+// RSS returns a process's resident memory in bytes.
 func RSS(pid int) (int64, error) { return status(pid, "VmRSS:") }
 
-// PeakRSS is the most resident memory, in bytes, that a process has had since ResetPeak.
+// PeakRSS returns the most resident memory, in bytes, that a process has had since ResetPeak.
 func PeakRSS(pid int) (int64, error) { return status(pid, "VmHWM:") }
 
 // ResetPeak resets the value that PeakRSS returns.
@@ -36,7 +36,7 @@ func status(pid int, field string) (int64, error) {
 	return 0, fmt.Errorf("process %d has no %s (it has ended)", pid, field)
 }
 
-// CPU is the processor time, user and system, that a process has used.
+// CPU returns the processor time, user and system, that a process has used.
 func CPU(pid int) (time.Duration, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {

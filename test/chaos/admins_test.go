@@ -311,7 +311,7 @@ func (a *admins) look(addr string) (wrong []string) {
 	return wrong
 }
 
-// statesAt is the state of every topic and user as one broker shows it.
+// statesAt returns the state of every topic and user as one broker shows it.
 func statesAt(ctx context.Context, addr string) (map[string]string, error) {
 	cl, broker, err := pinned(addr)
 	if err != nil {

@@ -64,7 +64,7 @@ type application struct {
 	starts, killed int
 }
 
-// applications are a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka speak one
+// applications returns a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka speak one
 // group protocol each, so that their group is converted whenever one of them is lost.
 func applications(t *testing.T, dir, bootstrap string) []*application {
 	interop := filepath.Join("..", "interop")

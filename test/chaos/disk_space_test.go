@@ -347,7 +347,7 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 	t.Logf("%d bytes in 0.5 s above the soft limit, %d in 6 s below it", fast, slow)
 }
 
-// freeOn is how many bytes are free on the file system of a directory.
+// freeOn returns how many bytes are free on the file system of a directory.
 func freeOn(t *testing.T, dir string) int64 {
 	t.Helper()
 	var st unix.Statfs_t
@@ -357,7 +357,7 @@ func freeOn(t *testing.T, dir string) int64 {
 	return int64(st.Bavail) * int64(st.Bsize)
 }
 
-// commitOf is one committed offset.
+// commitOf returns one committed offset.
 func commitOf(topic string, partition int32, at int64) kadm.Offsets {
 	var o kadm.Offsets
 	o.AddOffset(topic, partition, at, -1)

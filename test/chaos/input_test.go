@@ -125,7 +125,7 @@ func (n *node) sendRaw(frames ...[]byte) error {
 
 func hugeFrame() []byte { return binary.BigEndian.AppendUint32(nil, 0x7fffffff) }
 
-// header is a request header of version 1 or 2.
+// header returns a request header of version 1 or 2.
 func header(key, version int16, flexible bool) []byte {
 	b := binary.BigEndian.AppendUint16(nil, uint16(key))
 	b = binary.BigEndian.AppendUint16(b, uint16(version))
@@ -162,7 +162,7 @@ func hugeCounts(i int) (frames [][]byte) {
 	return frames
 }
 
-// manyTopics is a Metadata request of about size bytes that names as many topics as fit.
+// manyTopics returns a Metadata request of about size bytes that names as many topics as fit.
 func manyTopics(size int) []byte {
 	count := size / 3
 	b := header(3, 1, false)
@@ -173,7 +173,7 @@ func manyTopics(size int) []byte {
 	return framed(b)
 }
 
-// manyOffsets is an OffsetCommit request of about size bytes with as many topics as fit, each without partitions.
+// manyOffsets returns an OffsetCommit request of about size bytes with as many topics as fit, each without partitions.
 func manyOffsets(size int) []byte {
 	count := size / 3
 	b := header(8, 8, true)
@@ -185,7 +185,7 @@ func manyOffsets(size int) []byte {
 	return framed(append(b, 0))
 }
 
-// halfProduce is the first half of a Produce request.
+// halfProduce returns the first half of a Produce request.
 func halfProduce(size int) []byte {
 	b := header(0, 3, false)
 	b = append(b, 0xff, 0xff, 0xff, 0xff, 0, 0, 0x10, 0)

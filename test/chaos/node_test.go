@@ -153,7 +153,7 @@ func (n *node) mustAck(topic, key string) (time.Time, int64) {
 	return at, offset
 }
 
-// client is a franz-go client that comes back quickly after a kill.
+// client returns a franz-go client that comes back quickly after a kill.
 func (n *node) client(options ...kgo.Opt) *kgo.Client {
 	n.t.Helper()
 	c, err := kgo.NewClient(append([]kgo.Opt{

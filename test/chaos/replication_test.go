@@ -88,7 +88,7 @@ func (o *load) commitAndAbort(n *node) {
 	}
 }
 
-// payment is a transaction of one record.
+// payment runs a transaction of one record.
 func (o *load) payment(c *kgo.Client, key string, end kgo.TransactionEndTry) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()

@@ -73,7 +73,7 @@ func expectStartFailure(t *testing.T, n *node, watched string, want ...string) {
 	t.Log(strings.TrimSpace(line))
 }
 
-// formatted is a node that has run and was stopped, with a topic and a record.
+// formatted returns a node that has run and was stopped, with a topic and a record.
 func formatted(t *testing.T, settings ...string) *node {
 	n := newNode(t, settings...)
 	n.start()

@@ -186,7 +186,7 @@ func done(records []*kgo.Record, active int64) bool {
 	return true
 }
 
-// activeBase is the base offset of the newest segment in a partition's directory.
+// activeBase returns the base offset of the newest segment in a partition's directory.
 func activeBase(t *testing.T, dir string) int64 {
 	t.Helper()
 	entries, err := os.ReadDir(dir)

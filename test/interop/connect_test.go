@@ -39,7 +39,7 @@ func newFileCopy(t *testing.T, ctx context.Context, target target) *fileCopy {
 
 func (f *fileCopy) file(name string) string { return filepath.Join(f.dir, name) }
 
-// connectors are the configurations of the source and the sink.
+// connectors returns the configurations of the source and the sink.
 func (f *fileCopy) connectors() map[string]map[string]string {
 	return map[string]map[string]string{
 		"source": {"name": "source", "connector.class": "org.apache.kafka.connect.file.FileStreamSourceConnector", "tasks.max": "1",

@@ -100,7 +100,7 @@ func (p *pkg) eventually(what string, done func() bool) {
 	}
 }
 
-// serves says whether the target has an API.
+// serves reports whether the target has an API.
 func (p *pkg) serves(key int16) bool {
 	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(p.t.Context(), p.client)
 	return err == nil && slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == key })

@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// clientLog is where a client's standard error goes.
+// clientLog returns where a client's standard error goes.
 func clientLog(name string) io.Writer {
 	f, err := os.OpenFile(filepath.Join(scratch, name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {

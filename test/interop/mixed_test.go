@@ -54,7 +54,7 @@ func (m *mixed) awaitOutput(want []string, tool string, args ...string) error {
 	})
 }
 
-// client is a client of the whole cluster, or of some brokers.
+// client returns a client of the whole cluster, or of some brokers.
 func (m *mixed) client(seeds ...string) *kgo.Client {
 	m.t.Helper()
 	if len(seeds) == 0 {

@@ -38,7 +38,7 @@ type threeNodes struct {
 	marks  int               // number of caughtUp calls
 }
 
-// bootstrap is the addresses of the nodes that run.
+// bootstrap returns the addresses of the nodes that run.
 func (c *threeNodes) bootstrap() string {
 	var all []string
 	for _, n := range c.nodes {

@@ -132,7 +132,7 @@ func (w *txnWriter) ended(id int64, commit bool) {
 	w.end++
 }
 
-// stable is the last stable offset.
+// stable returns the last stable offset.
 func (w *txnWriter) stable() int64 {
 	lso := w.end + 1
 	for _, first := range w.first {
@@ -141,7 +141,7 @@ func (w *txnWriter) stable() int64 {
 	return lso
 }
 
-// visible is what read_committed sees, in order.
+// visible returns what read_committed sees, in order.
 func (w *txnWriter) visible() []record {
 	lso := w.stable()
 	all := slices.DeleteFunc(slices.Clone(w.committed), func(r record) bool { return r.Offset >= lso })

@@ -76,7 +76,7 @@ func (c capabilities) has(capability string) bool {
 	return c.all(gaps[i])
 }
 
-// missing is the gap that keeps a check from running on this target.
+// missing returns the gap that keeps a check from running on this target.
 func (c capabilities) missing(check string) (gap, bool) {
 	for _, g := range gaps {
 		if slices.Contains(g.checks, check) && !c.all(g) {
@@ -143,7 +143,7 @@ func TestUnserved(t *testing.T) {
 	}
 }
 
-// recordedKeys is what Apache Kafka advertises to clients, as test/reference recorded it.
+// recordedKeys returns what Apache Kafka advertises to clients, as test/reference recorded it.
 func recordedKeys() ([]int16, error) {
 	root, err := moduleRoot()
 	if err != nil {

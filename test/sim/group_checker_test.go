@@ -36,8 +36,8 @@ type term struct {
 	since       time.Time
 	generations map[string]int32
 	leaders     map[string]string    // by group and generation
-	contact     map[string]time.Time // last answered sync, heartbeat or commit, by member id
-	synced      map[string]int32     // generation of the last answered sync, by member id
+	contact     map[string]time.Time // last completed sync, heartbeat or commit, by member id
+	synced      map[string]int32     // generation of the last completed sync, by member id
 }
 
 func newChecker(w *world) *checker {
@@ -271,7 +271,7 @@ func (k *checker) check() {
 	k.compare(k.committed, false, id, reply)
 }
 
-// bound is the longest that a request may wait.
+// bound returns the longest that a request may wait.
 func bound(body any) time.Duration {
 	switch body.(type) {
 	case *kmsg.JoinGroupRequest, *kmsg.SyncGroupRequest:

@@ -36,7 +36,7 @@ func (l *loop) after(d time.Duration, run func()) {
 	heap.Push(&l.queue, event{l.now.Add(d), l.seq, run})
 }
 
-// next is the instant of the next event.
+// next returns the instant of the next event.
 func (l *loop) next() (time.Time, bool) {
 	if len(l.queue) == 0 {
 		return time.Time{}, false
@@ -53,7 +53,7 @@ func (l *loop) step() {
 
 func (l *loop) chance(percent float64) bool { return l.rng.Float64()*100 < percent }
 
-// between is a random duration, from low to high.
+// between returns a random duration, from low to high.
 func (l *loop) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(l.rng.Int64N(int64(high-low)+1))
 }

@@ -15,10 +15,10 @@ type item struct {
 	offset    int64
 }
 
-// epochAt is the leader epoch that goes with an offset of the input.
+// epochAt returns the leader epoch that goes with an offset of the input.
 func epochAt(offset int64) int32 { return int32(offset / 7) }
 
-// outputOf is the record that a transaction makes of an item.
+// outputOf returns the record that a transaction makes of an item.
 func outputOf(serial int, it item) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32([]byte{byte(it.partition)}, uint32(serial)), uint64(it.offset))
 }
@@ -157,7 +157,7 @@ func (w *pipeline) checkFinal() {
 	}
 }
 
-// owners are the living processes that work on a partition.
+// owners returns the living processes that work on a partition.
 func (w *pipeline) owners(p int32) (owners []*worker) {
 	for _, k := range w.workers {
 		if !k.dead && slices.Contains(k.owned, p) {

@@ -91,7 +91,7 @@ func (h *host[S, R]) respond(to shard.ReplyTo, response shard.Response) {
 	respond(response)
 }
 
-// later does something after a while, unless the coordinator has changed.
+// later calls do after d, unless the coordinator has changed.
 func (h *host[S, R]) later(d time.Duration, do func()) {
 	reigns := h.term()
 	h.w.after(d, func() {

@@ -81,7 +81,7 @@ func (w *pipeline) nextID() int64 {
 	return w.lastID
 }
 
-// inputEnd is the end offset of every input partition: they grow for as long as there are faults.
+// inputEnd returns the end offset of every input partition: they grow for as long as there are faults.
 func (w *pipeline) inputEnd() int64 {
 	return int64(min(w.now.Sub(w.start), faultyTime) / (500 * time.Millisecond))
 }

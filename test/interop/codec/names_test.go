@@ -138,7 +138,7 @@ var newFields = map[string]int16{
 	"BrokerHeartbeatRequest.CordonedLogDirs":                2,
 }
 
-// neverNull are fields that kmsg writes as null when they are nil, though Kafka refuses that.
+// neverNull are fields that kmsg writes as null when they are nil, which Kafka rejects.
 var neverNull = map[string]bool{
 	"ShareFetchResponseTopicPartition.Records": true,
 }

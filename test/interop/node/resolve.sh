@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs Node.js and the clients in package-lock.json if needed, and prints their directory. It is outside the
-# repository and named by a hash of its inputs.
+# Prints the folder that holds node_modules with the JavaScript clients of package-lock.json and the node that runs
+# them, installing it first if it must. It is outside the tree and named by what it is made of.
 #
-# The clients need a newer Node.js than Debian's, so it comes from npm too. The librdkafka binding is compiled here
-# instead of downloaded.
+# The clients need a newer node than Debian has; it comes from the registry like they do. One of them is librdkafka
+# with a binding: the binary that it would download is compiled here instead.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -28,7 +28,7 @@ if [ ! -d "$dir" ]; then
 			cd node_modules/@confluentinc/kafka-javascript
 			node-pre-gyp rebuild --build-from-source
 			node -e 'if (!require(".").features.includes("zstd")) throw new Error("librdkafka was built without zstd")'
-			# The binary's runtime path is relative, so the build files can be removed.
+			# The runtime path of the binary is relative to itself; what it was built from is not needed any more.
 			rm -rf build/Release/obj.target deps
 			ln -s "$(basename "$node")" "$tmp/node_modules/node-here"
 		) >"$tmp/install.log" 2>&1; then

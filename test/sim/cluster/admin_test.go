@@ -152,7 +152,7 @@ func (a *admin) reassign(ctx context.Context, k *topicKind) {
 	}
 }
 
-// elect asks for an election: kind 0 of the preferred replica, kind 1 unclean.
+// elect requests a preferred (kind 0) or unclean (kind 1) election.
 func (a *admin) elect(ctx context.Context, k *topicKind, kind int8) {
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.TimeoutMillis = kind, 3000

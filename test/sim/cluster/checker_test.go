@@ -78,7 +78,7 @@ func newChecker(w *world) *checker {
 	return &checker{w: w, truth: map[recordKey]known{}, mirrors: map[mirrorKey]*mirror{}}
 }
 
-// end is the offset after the last record of the mirror.
+// end returns the offset after the last record of the mirror.
 func (m *mirror) end() int64 {
 	if n := len(m.entries); n > 0 {
 		return m.entries[n-1].offset + 1
@@ -216,7 +216,7 @@ func (j *checker) read(l *process, p *partitionState, one *replica.Partition, wh
 
 var errEnough = fmt.Errorf("enough")
 
-// same says whether the record is still there.
+// same reports whether the record is still there.
 func same(raw []byte, e entry, ids bool) (is bool) {
 	_ = readBatches(raw, ids, func(b *readBatch) error {
 		for _, r := range b.records {

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 )
 
-// number is an environment variable's value, or its default.
+// number returns an environment variable's value, or its default.
 func number(name string, standard int) int {
 	if n, err := strconv.Atoi(os.Getenv(name)); err == nil {
 		return n

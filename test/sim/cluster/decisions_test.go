@@ -256,7 +256,7 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 	return nil
 }
 
-// directoryGone says whether a broker has registered without the directory that its replica of p was in.
+// directoryGone reports whether a broker has registered without the directory that its replica of p was in.
 func (d *decisions) directoryGone(p *partitionState, broker int32) bool {
 	i := slices.Index(p.replicas, broker)
 	return i >= 0 && !slices.Contains(d.alive[broker].dirs, p.dirs[i])

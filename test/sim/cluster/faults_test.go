@@ -72,7 +72,7 @@ func (w *world) upTo(d time.Duration) time.Duration {
 	return d/20 + time.Duration(w.rng.Int64N(int64(d)))
 }
 
-// downNow is how many machines have no process that is ready.
+// downNow returns how many machines have no process that is ready.
 func (w *world) downNow() (n int) {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {

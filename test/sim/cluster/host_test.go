@@ -72,7 +72,7 @@ type brokenDisk struct {
 	short bool // writes are partial
 }
 
-// nodeConfig is what every node is configured with; times are shorter than the defaults, so that more happens.
+// nodeConfig returns what every node is configured with; times are shorter than the defaults, so that more happens.
 func (w *world) nodeConfig(id int) *config.Broker {
 	set := []string{
 		fmt.Sprintf("node.id=%d", id), "cluster.id=simulatedsimulatedsim1", "http.listen=",
@@ -217,7 +217,7 @@ func (h *host) stop(pause time.Duration) {
 	h.w.after(pause, h.start)
 }
 
-// has says whether a file or directory is on the machine's disks.
+// has reports whether a file or directory is on the machine's disks.
 func (h *host) has(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -188,7 +188,7 @@ func (w *world) written(node int, topic kafka.UUID, partition int32, base int64,
 	return found
 }
 
-// replicasOf is a copy of a partition's replicas, and who leads.
+// replicasOf returns a copy of a partition's replicas, and who leads.
 func (w *world) replicasOf(topic string, partition int32) (replicas []int32, leader int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -208,7 +208,7 @@ func (w *world) abandon(ids []uint64) {
 	}
 }
 
-// replicaAt is a node's replica of a partition, nil if it has none now.
+// replicaAt returns a node's replica of a partition, nil if it has none now.
 func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.Partition {
 	if n := w.hosts[node-1].node(); n != nil && n.Replicas() != nil {
 		if one, err := n.Replicas().PartitionByID(topic, partition); err == nil {
@@ -262,7 +262,7 @@ func (w *world) uncleanOffsets() (n int) {
 	return n
 }
 
-// offsets is the partition that holds the groups' offsets, and evidence of what is written there now.
+// offsets returns the partition that holds the groups' offsets, and evidence of what is written there now.
 func (w *world) offsets() (p *partitionState, now evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

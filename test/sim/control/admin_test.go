@@ -203,7 +203,7 @@ func (a *admin) configure(kind int8, name string) *operation {
 	}}
 }
 
-// look is a linearizable read of a topic or register.
+// look returns a linearizable read of a topic or register.
 func (a *admin) look(name string) *operation {
 	key := name
 	switch {

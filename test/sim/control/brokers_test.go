@@ -22,15 +22,15 @@ type broker struct {
 	id   int32
 	dirs []kafka.UUID
 
-	life        int
-	up          bool
-	incarnation kafka.UUID
-	epoch       int64 // -1 until registered
-	last        int64 // epoch to name at the next registration: -1 unless the last stop was clean
-	registering bool
-	fenced      bool
-	leaving     bool
-	offline     []kafka.UUID
+	incarnationNumber int
+	up                bool
+	incarnation       kafka.UUID
+	epoch             int64 // -1 until registered
+	last              int64 // epoch to name at the next registration: -1 unless the last stop was clean
+	registering       bool
+	fenced            bool
+	leaving           bool
+	offline           []kafka.UUID
 
 	// The copy of the metadata.
 	leader      int32
@@ -48,20 +48,20 @@ type loading struct {
 	bytes []byte
 }
 
-func (b *broker) alive(incarnation int) bool { return b.up && b.life == incarnation }
+func (b *broker) alive(incarnation int) bool { return b.up && b.incarnationNumber == incarnation }
 
 func (b *broker) start() {
 	if b.up {
 		return
 	}
-	b.life++
+	b.incarnationNumber++
 	b.up, b.epoch, b.fenced, b.leaving, b.registering, b.offline = true, -1, true, false, false, nil
 	b.incarnation = kafka.NewUUID(bytesOf{b.w.rng})
 	b.leader, b.leaderEpoch, b.image, b.end, b.endEpoch, b.loading, b.applied = -1, 0, metadata.EmptyImage(), 0, 0, nil, 0
 	b.w.mark("broker", int64(b.id))
-	b.follow(b.life)
-	b.heartbeat(b.life)
-	b.lead(b.life)
+	b.follow(b.incarnationNumber)
+	b.heartbeat(b.incarnationNumber)
+	b.lead(b.incarnationNumber)
 }
 
 // crash ends the process. clean marks a completed controlled shutdown.
@@ -78,7 +78,7 @@ func (b *broker) crash(clean bool) {
 		b.w.count("broker crashes")
 	}
 	b.w.note("broker %d ends, clean %v", b.id, clean)
-	incarnation, epoch := b.life, b.epoch
+	incarnation, epoch := b.incarnationNumber, b.epoch
 	// The active controller sees the connection close and probes the listener.
 	for _, id := range b.w.serverIDs {
 		s := b.w.servers[id]
@@ -87,7 +87,7 @@ func (b *broker) crash(clean bool) {
 		}
 		r := &request{w: b.w, what: "the loss of a broker's connection", run: func(c *controller.Controller, at controller.At) controller.Result {
 			c.BrokerConnectionLost(at.Now, b.id)
-			if b.life == incarnation {
+			if b.incarnationNumber == incarnation {
 				c.BrokerListenerRefused(b.id)
 			}
 			return controller.Result{}
@@ -99,7 +99,7 @@ func (b *broker) crash(clean bool) {
 		})
 	}
 	b.w.after(b.w.between(50*time.Millisecond, 12*time.Second), func() {
-		if b.life == incarnation {
+		if b.incarnationNumber == incarnation {
 			b.start()
 		}
 	})

@@ -281,7 +281,7 @@ func (k *checker) complete(s *server) {
 	}
 }
 
-// find is the batch that begins at an offset.
+// find returns the batch that begins at an offset.
 func (k *checker) find(offset int64) (int, bool) {
 	i := sort.Search(len(k.truth), func(i int) bool { return k.truth[i].raw.BaseOffset() >= offset })
 	return i, i < len(k.truth) && k.truth[i].raw.BaseOffset() == offset

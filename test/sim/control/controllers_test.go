@@ -107,7 +107,7 @@ func (s *server) clock() time.Time {
 	return epoch.Add(s.shown + time.Duration(int64(s.w.now-s.booted)*s.rate/1000))
 }
 
-// when is the instant at which the clock shows t.
+// when returns the instant at which the clock shows t.
 func (s *server) when(t time.Time) time.Duration {
 	return s.booted + time.Duration((int64(t.Sub(epoch)-s.shown)*1000+s.rate-1)/s.rate)
 }

@@ -66,7 +66,7 @@ func (w *world) active() *server {
 	return found
 }
 
-// victim is the active controller, or any.
+// victim returns the active controller, or any.
 func (w *world) victim() *server {
 	if a := w.active(); a != nil && w.chance(40) {
 		return a
@@ -156,7 +156,7 @@ func (w *world) troubleBroker() {
 	}
 }
 
-// wiped says whether a voter's disk is gone.
+// wiped reports whether a voter's disk is gone.
 func (w *world) wiped(v quorum.Voter) bool {
 	s := w.servers[v.VoterID]
 	return s.dir != v.VoterDirectoryID || s.emptied

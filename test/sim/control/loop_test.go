@@ -35,7 +35,7 @@ func newLoop(seed uint64) *loop {
 	return &loop{rng: rand.New(rand.NewPCG(seed, 0x57e1e)), hash: 14695981039346656037}
 }
 
-// at runs something at an instant.
+// at schedules run for the given time.
 func (l *loop) at(when time.Duration, run func()) {
 	l.seq++
 	l.queue = append(l.queue, event{max(when, l.now), l.seq, run})
@@ -76,7 +76,7 @@ func (l *loop) step() {
 
 func (l *loop) chance(percent float64) bool { return l.rng.Float64()*100 < percent }
 
-// between is a random duration, from low to high.
+// between returns a random duration, from low to high.
 func (l *loop) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(l.rng.Int64N(int64(high-low)+1))
 }

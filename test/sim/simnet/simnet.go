@@ -272,7 +272,7 @@ func (l *listener) Close() error {
 
 func (l *listener) Addr() net.Addr { return address(l.addr) }
 
-// address is a TCP address that reads as the host's name.
+// address returns a TCP address that reads as the host's name.
 func address(name string) net.Addr {
 	host, _ := hostOf(name)
 	_, port, _ := net.SplitHostPort(name)
