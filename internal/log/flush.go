@@ -109,7 +109,7 @@ func (l *Log) flushHeld() {
 // flushLocked is like Flush, but the caller holds mu.
 func (l *Log) flushLocked() error {
 	// The writer's state may be ahead of the published view.
-	v := &View{EndOffset: l.leo, log: l, list: l.list, active: l.active}
+	v := &View{EndOffset: l.leo, log: l, dir: l.o.Dir, list: l.list, active: l.active}
 	if err := l.syncView(v, l.o.Dir, l.dirSynced < l.dirChanges, l.leo); err != nil {
 		return l.offline("flush", err)
 	}
@@ -303,7 +303,7 @@ func (l *Log) closeFiles() {
 	l.closed = true
 	l.countProducers(0)
 	none := &View{LogStartOffset: l.logStart, LocalLogStartOffset: l.logStart, EndOffset: l.leo, HighWatermark: l.hw,
-		AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, list: newSegmentList(nil), closed: true,
+		AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir, list: newSegmentList(nil), closed: true,
 		firstBase: l.list.segs[0].base}
 	none.refs.Store(1)
 	if old := l.cur.Swap(none); old != nil {

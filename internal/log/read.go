@@ -42,7 +42,7 @@ type located struct {
 
 // readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors.
 func (v *View) readFailed(err error) error {
-	se := &StorageError{Dir: filepath.Dir(v.log.o.Dir), Op: "read", Err: err, Offline: !outOfHandles(err)}
+	se := &StorageError{Dir: filepath.Dir(v.dir), Op: "read", Err: err, Offline: !outOfHandles(err)}
 	v.log.readFailed(se)
 	return se
 }
@@ -85,7 +85,7 @@ func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 	case err == nil:
 		return b, ok, nil
 	case errors.Is(err, errTorn):
-		return located{}, false, &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: offset, Err: err}
+		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
 	default:
 		return located{}, false, v.readFailed(err)
 	}
@@ -229,7 +229,7 @@ func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 
 func (v *View) headerError(seg *segment, pos int64, err error) error {
 	if errors.Is(err, errTorn) {
-		return &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: pos, Err: err}
+		return &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: pos, Err: err}
 	}
 	return v.readFailed(err)
 }
@@ -242,7 +242,7 @@ func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, 
 	}
 	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
-			return Found{}, false, &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
+			return Found{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
 		}
 		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LogStartOffset {
 			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil
@@ -333,7 +333,7 @@ func (v *View) maxRecordTimestamp(seg *segment, pos int64, size int, offset int6
 	largest := record.NoTimestamp
 	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
-			return 0, &CorruptError{Dir: v.log.o.Dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
+			return 0, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
 		}
 		if r.Offset >= offset {
 			largest = max(largest, r.Timestamp)

@@ -29,6 +29,7 @@ type View struct {
 	// Size is the log's size in bytes, indexes not counted.
 	Size int64
 
+	dir    string // for error messages; readers cannot use log.o.Dir, which a rename changes
 	log    *Log
 	list   *segmentList
 	active segmentState
@@ -59,7 +60,7 @@ func (v *View) Release() {
 	case n == 0:
 		v.list.release()
 	case n < 0:
-		panic(fmt.Sprintf("log view of %s released %d times too often", v.log.o.Dir, -n))
+		panic(fmt.Sprintf("log view of %s released %d times too often", v.dir, -n))
 	}
 }
 
