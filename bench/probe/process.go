@@ -11,13 +11,13 @@ import (
 // clockTick is the unit of CPU times in /proc on Linux, whatever the kernel's own.
 const clockTick = 10 * time.Millisecond
 
-// RSS is a process's resident memory in bytes.
+// RSS returns a process's resident memory in bytes.
 func RSS(pid int) (int64, error) { return status(pid, "VmRSS:") }
 
-// PeakRSS is the most resident memory, in bytes, that a process has had since ResetPeak.
+// PeakRSS returns the most resident memory, in bytes, that a process has had since ResetPeak.
 func PeakRSS(pid int) (int64, error) { return status(pid, "VmHWM:") }
 
-// ResetPeak makes PeakRSS begin anew.
+// ResetPeak resets the value that PeakRSS returns.
 func ResetPeak(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0o200)
 }
@@ -36,13 +36,13 @@ func status(pid int, field string) (int64, error) {
 	return 0, fmt.Errorf("process %d has no %s (it has ended)", pid, field)
 }
 
-// CPU is the processor time, user and system, that a process has used.
+// CPU returns the processor time, user and system, that a process has used.
 func CPU(pid int) (time.Duration, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
 	}
-	// The command, in parentheses, may hold anything; fields 14 and 15 count from the state after it.
+	// The command name may contain any character, so locate fields 14 and 15 from its closing parenthesis.
 	_, rest, ok := strings.Cut(string(text[strings.LastIndexByte(string(text), ')'):]), " ")
 	fields := strings.Fields(rest)
 	if !ok || len(fields) < 13 {

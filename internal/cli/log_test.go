@@ -138,8 +138,8 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 			binary.BigEndian.PutUint32(b[2:], crc32.Checksum(b[6:], crc32.MakeTable(crc32.Castagnoli)))
 			return b
 		}, "sequence"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is not in it"},
-		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte { b[25]--; b[33]--; return b }, "no marker is there"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", cut(34), "is missing"},
+		{kafkas, "transactions-0/00000000000000000000.txnindex", func(b []byte) []byte { b[25]--; b[33]--; return b }, "no marker at the end"},
 		{kafkas, "open-0/00000000000000000001.snapshot", func(b []byte) []byte {
 			for i := range 8 {
 				b[10+38+i] = 0xff
@@ -150,7 +150,7 @@ func TestLogVerifyFindsDamage(t *testing.T) {
 		{kafkas, snapshot(kafkas), cut(1), ""},
 		{kafkas, "meta.properties", replace("node.id=", "node.no="), "node.id"},
 		{kafkas, "replication-offset-checkpoint", replace("codecs 0 100", "codecs 0 101"), "log ends at 100"},
-		{kafkas, "recovery-point-offset-checkpoint", replace("\n", "1\n"), "damaged"},
+		{kafkas, "recovery-point-offset-checkpoint", replace("\n", "1\n"), "corrupt"},
 		{kafkas, "__cluster_metadata-0/quorum-state", cut(1), "unexpected end"},
 		{steles, "__cluster_metadata-0/raft-state", cut(1), "checksum"},
 		{steles, "bootstrap.checkpoint", cut(1), ""},

@@ -19,7 +19,7 @@ func cache(t *testing.T, pairs ...int64) Cache {
 	return c
 }
 
-// One running cache takes every kind of assignment; only real changes are reported as changes.
+// Assign handles each kind of new entry and reports only real changes.
 func TestEpochVectorsAssign(t *testing.T) {
 	t.Parallel()
 	var c Cache
@@ -55,7 +55,7 @@ func TestEpochVectorsAssign(t *testing.T) {
 	}
 }
 
-// Cutting at either end keeps exactly the epochs that still have offsets, and clamps the one that is cut.
+// Truncating at either end keeps the epochs that still have offsets and clamps the boundary epoch.
 func TestEpochVectorsTruncation(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 6, 3, 8, 4, 11)
@@ -75,19 +75,19 @@ func TestEpochVectorsTruncation(t *testing.T) {
 	}
 }
 
-// Lookups by epoch, by offset and by range on a cache with gaps give the tabled answers, unknown being -1 or none.
+// Lookups by epoch, offset and range return the expected results for a cache with gaps.
 func TestEpochVectorsLookup(t *testing.T) {
 	t.Parallel()
 	c := cache(t, 2, 20, 3, 35, 6, 50, 7, 80)
 	for _, v := range []struct {
-		asked, epoch int32
-		end          int64
+		requested, epoch int32
+		end              int64
 	}{{-1, -1, -1}, {-2, -2, 20}, {0, 0, 20}, {1, 1, 20}, {2, 2, 35}, {3, 3, 50}, {4, 3, 50}, {5, 3, 50}, {6, 6, 80}, {7, 7, 100}, {8, -1, -1}} {
-		if e, o := c.EndOffsetFor(v.asked, 100); e != v.epoch || o != v.end {
-			t.Errorf("endOffsetFor(%d) = (%d,%d), want (%d,%d)", v.asked, e, o, v.epoch, v.end)
+		if e, o := c.EndOffsetFor(v.requested, 100); e != v.epoch || o != v.end {
+			t.Errorf("endOffsetFor(%d) = (%d,%d), want (%d,%d)", v.requested, e, o, v.epoch, v.end)
 		}
-		if e, o := (Cache{}).EndOffsetFor(v.asked, 100); e != -1 || o != -1 {
-			t.Errorf("empty: endOffsetFor(%d) = (%d,%d)", v.asked, e, o)
+		if e, o := (Cache{}).EndOffsetFor(v.requested, 100); e != -1 || o != -1 {
+			t.Errorf("empty: endOffsetFor(%d) = (%d,%d)", v.requested, e, o)
 		}
 	}
 	for o, want := range map[int64]int32{0: -1, 19: -1, 20: 2, 34: 2, 35: 3, 49: 3, 50: 6, 79: 6, 80: 7, 99: 7, 100: 7, 1000: 7} {
@@ -106,8 +106,8 @@ func TestEpochVectorsLookup(t *testing.T) {
 	}
 }
 
-// Whatever is assigned and cut, in any order, the entries strictly rise in both fields and no older value changes.
-func TestCacheAlwaysRises(t *testing.T) {
+// After any assignments and truncations, entries strictly increase and earlier Cache values are unchanged.
+func TestCacheIsMonotonic(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		var c Cache

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// boundedBroker is a broker whose logs may have so many files open, on a file system that counts them.
+// boundedBroker returns a broker with an open file limit, on a file system that counts open files.
 func boundedBroker(t *testing.T, limit int) (*broker, *atomic.Int64, *vfs.Fault) {
 	t.Helper()
 	b := newBroker(t, "/d")
@@ -25,8 +25,8 @@ func boundedBroker(t *testing.T, limit int) (*broker, *atomic.Int64, *vfs.Fault)
 	return b.start(), open, fault
 }
 
-// Many logs share few handles: files are opened when they are used and closed for others, reads and writes find what was
-// written whatever was closed in between, after a clean start idle logs have none open, and in the end none is.
+// Many logs work correctly through a small file cache. Idle logs open no files after a clean start, and Close leaves
+// none open.
 func TestManyLogsShareFewHandles(t *testing.T) {
 	t.Parallel()
 	const limit, logs = 20, 100
@@ -38,7 +38,7 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 		for p := range int32(logs) {
 			b.produce("t", p, 2)
 		}
-		if n := open.Load(); n > limit+1 { // the lock is no file
+		if n := open.Load(); n > limit+1 { // one extra for the lock file
 			t.Errorf("%d files are open", n)
 		}
 	}
@@ -78,9 +78,9 @@ func TestManyLogsShareFewHandles(t *testing.T) {
 	}
 }
 
-// A reader keeps what it reads through everything that takes names away: retention, truncation, a cut under it, compaction
-// and the deletion of the log, each with the file closed for want of handles at that moment.
-func TestClosedFilesOutliveTheirNames(t *testing.T) {
+// A view stays readable through retention, truncation, compaction and log deletion, even if its files were evicted from
+// the cache.
+func TestEvictedFilesStayReadableAfterRename(t *testing.T) {
 	t.Parallel()
 	for name, act := range map[string]func(b *broker, l *Log){
 		"retention": func(b *broker, l *Log) {
@@ -109,10 +109,10 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 			b.dirs.Housekeep(b.now.Add(farAhead))
 		},
 	} {
-		b, open, _ := boundedBroker(t, leastHandles)
+		b, open, _ := boundedBroker(t, minHandles)
 		l := b.create("t", 0, Config{SegmentBytes: 1000})
 		b.produce("t", 0, 40)
-		for p := range int32(4) { // pushes every file of t out
+		for p := range int32(4) { // evicts all files of topic t
 			b.create("other", p, Config{SegmentBytes: 1000})
 			b.produce("other", p, 40)
 		}
@@ -144,19 +144,18 @@ func TestClosedFilesOutliveTheirNames(t *testing.T) {
 	}
 }
 
-// A file with writes that were not synced is synced before it is closed for want of handles; when that fails, the next
-// sync says so, and the log's directory goes offline as it would have.
+// If the sync before evicting a dirty file fails, the next sync returns the error and the directory goes offline.
 func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 	t.Parallel()
-	b, _, fault := boundedBroker(t, leastHandles)
+	b, _, fault := boundedBroker(t, minHandles)
 	l := b.create("t", 0, Config{})
 	b.produce("t", 0, 1)
 	fault.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0", Err: syscall.EIO})
-	for p := range int32(3 * leastHandles) {
+	for p := range int32(3 * minHandles) {
 		b.create("other", p, Config{})
 		b.produce("other", p, 1)
 	}
-	fault.Clear() // the disk would take a second sync for the first
+	fault.Clear() // a second sync would succeed and hide the loss
 	var se *StorageError
 	if err := l.Flush(); !errors.As(err, &se) || !se.Offline || !errors.Is(err, syscall.EIO) {
 		t.Fatalf("flush: %v", err)
@@ -167,13 +166,13 @@ func TestAFailedSyncIsNotLostWithTheHandle(t *testing.T) {
 	b.dirs.Abandon()
 }
 
-// Missing file handles take nothing offline: the call is refused, or waits until there are some.
+// Running out of file descriptors fails or delays a call but takes no directory offline.
 func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 	t.Parallel()
-	b, _, fault := boundedBroker(t, leastHandles)
+	b, _, fault := boundedBroker(t, minHandles)
 	l := b.create("t", 0, Config{})
 	b.produce("t", 0, 1)
-	for p := range int32(2 * leastHandles) {
+	for p := range int32(2 * minHandles) {
 		b.create("other", p, Config{})
 		b.produce("other", p, 1)
 	}
@@ -185,11 +184,11 @@ func TestMissingHandlesTakeNothingOffline(t *testing.T) {
 	b.stop()
 }
 
-// Under many goroutines every call finds its file open, whatever is closed meanwhile, and closes end.
+// Concurrent calls succeed despite evictions, and closing does not hang.
 func TestHandlesUnderLoad(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
-	hs := NewHandles(mem, leastHandles)
+	hs := NewHandles(mem, minHandles)
 	var files []vfs.File
 	for i := range int64(60) {
 		f, err := mem.OpenFile("/"+logName(i), os.O_RDWR|os.O_CREATE, 0o644)
@@ -218,8 +217,8 @@ func TestHandlesUnderLoad(t *testing.T) {
 				case 2:
 					_, err = files[i].Size()
 				case 3:
-					holdFile(files[i])
-					nameFile(files[i])
+					pinFile(files[i])
+					unpinFile(files[i])
 				}
 				if _, e := files[i].ReadAt(buf, 0); e != nil || err != nil || string(buf) != fmt.Sprintf("%08d", i) {
 					t.Errorf("%d: %q, %v, %v", i, buf, e, err)

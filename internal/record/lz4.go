@@ -10,9 +10,9 @@ import (
 	"github.com/pierrec/lz4/v4"
 )
 
-// The LZ4 frame is read and written here and only blocks are left to the library: Kafka's own reader
-// refuses linked blocks, other versions and reserved bits, and reads one frame, so that nothing else may be
-// stored; and what is written has to be the frame it writes.
+// LZ4 framing is implemented here, and only blocks use the library. Kafka's reader accepts a single frame and rejects
+// linked blocks, other versions and reserved bits. The broker must reject those too, and write the same frames as
+// Kafka.
 
 const (
 	lz4Magic       = 0x184d2204
@@ -22,17 +22,17 @@ const (
 	lz4FlagBlockChecksum   = 0x10
 	lz4FlagContentSize     = 0x08
 	lz4FlagContentChecksum = 0x04
-	lz4FlagsRefused        = 0x03 // reserved, dictionary id
+	lz4FlagsRejected       = 0x03 // reserved, dictionary id
 	lz4VersionMask         = 0xc0
 	lz4Version1            = 0x40
 
 	lz4WrittenFlags     = lz4Version1 | lz4FlagIndependent
-	lz4WrittenBlock     = 0x40 // 64 KiB, as the descriptor has it
+	lz4WrittenBlock     = 0x40 // descriptor value for 64 KiB
 	lz4WrittenBlockSize = 64 << 10
 
-	// lz4MaxRatio is above what a byte of a block can become.
+	// lz4MaxRatio is an upper bound on a block's compression ratio.
 	lz4MaxRatio = 255
-	// lz4UsualRatio is above what most do.
+	// lz4UsualRatio is the ratio assumed for the first buffer.
 	lz4UsualRatio = 4
 )
 
@@ -42,7 +42,7 @@ type lz4Reader struct {
 	blockReader
 	in    []byte
 	flags byte
-	block int // largest block
+	block int // maximum block size
 	buf   []byte
 }
 
@@ -74,7 +74,7 @@ func (r *lz4Reader) header() error {
 	if flags&lz4FlagIndependent == 0 {
 		return errors.New("lz4: linked blocks")
 	}
-	if flags&lz4FlagsRefused != 0 || block&0x8f != 0 || block < 0x40 {
+	if flags&lz4FlagsRejected != 0 || block&0x8f != 0 || block < 0x40 {
 		return fmt.Errorf("lz4: flags %02x %02x", flags, block)
 	}
 	hc := r.in[4+len(descriptor)]
@@ -115,23 +115,22 @@ func (r *lz4Reader) next() ([]byte, error) {
 	if word&lz4BlockStored != 0 {
 		return block, nil
 	}
-	// A block does not say what it becomes. Other people's frames allow 4 MiB for a batch of a few KiB: room for all that would
-	// cost more than the block.
-	most := min(r.block, size*lz4MaxRatio+64)
-	for room := max(size*lz4UsualRatio, lz4WrittenBlockSize); ; room *= 4 {
-		r.buf = grow(r.buf, min(room, most))
+	// Blocks do not store their decompressed size, and some clients declare a 4 MiB maximum for tiny batches. Start
+	// with a small buffer and grow it on failure.
+	limit := min(r.block, size*lz4MaxRatio+64)
+	for capacity := max(size*lz4UsualRatio, lz4WrittenBlockSize); ; capacity *= 4 {
+		r.buf = grow(r.buf, min(capacity, limit))
 		n, err := lz4.UncompressBlock(block, r.buf)
 		if err == nil && n >= 0 && n <= len(r.buf) {
 			return r.buf[:n], nil
 		}
-		if len(r.buf) >= most {
+		if len(r.buf) >= limit {
 			return nil, errLZ4Corrupt
 		}
 	}
 }
 
-// trailer reads what follows the end mark: the content's checksum, which Kafka does not verify either, and
-// then nothing.
+// trailer skips the content checksum, which Kafka does not verify either, and rejects trailing bytes.
 func (r *lz4Reader) trailer() error {
 	if r.flags&lz4FlagContentChecksum != 0 {
 		if _, err := r.uint32(); err != nil {
@@ -166,7 +165,7 @@ type lz4Writer struct {
 	in    []byte // pending input, less than a block
 	block []byte
 	fast  lz4.Compressor
-	high  *lz4.CompressorHC // nil until a level asks for it: its tables are large
+	high  *lz4.CompressorHC // allocated on demand: its tables are large
 	slow  bool
 }
 
@@ -174,7 +173,7 @@ var lz4Writers = sync.Pool{New: func() any { return new(lz4Writer) }}
 
 func (w *lz4Writer) reset(out *outBuf, level int) error {
 	w.out, w.in = out, w.in[:0]
-	// Kafka's level 9, its default, is the fast compressor; every other is the high one.
+	// As in Kafka, the default level 9 uses the fast compressor and all other levels use LZ4 HC.
 	w.slow = level != DefaultLevel && level != defaultLZ4Level
 	if w.slow {
 		if w.high == nil {

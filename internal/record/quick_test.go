@@ -6,9 +6,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The quick pass over a record takes it exactly when the careful one does, and finds the same: of whole records, of cut
-// and damaged ones, and of anything at all.
-func TestQuickAgreesWithCareful(t *testing.T) {
+// The fast and slow record parsers agree on valid, truncated, corrupt and random input.
+func TestFastPathAgreesWithSlowPath(t *testing.T) {
 	t.Parallel()
 	bytesOf := func(max int) *rapid.Generator[[]byte] { return rapid.SliceOfN(rapid.Byte(), 0, max) }
 	check := func(t *rapid.T) {
@@ -61,7 +60,7 @@ func TestQuickAgreesWithCareful(t *testing.T) {
 			t.Fatalf("quick: %+v at %d, careful: %+v at %d, of % x", got, quick.r, want, careful.r, b)
 		}
 		if !ok && quick.r != 0 {
-			t.Fatalf("quick took %d bytes of what it refused", quick.r)
+			t.Fatalf("quick took %d bytes of what it rejected", quick.r)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {

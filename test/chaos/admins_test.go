@@ -20,16 +20,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// admins change topics, configs and quotas, each its own, and keep what must be there: the state after the last
-// acknowledged change. One whose outcome is unknown may or may not have happened, and may still happen late; what it was
-// about is left alone from then on, and may be in either state.
+// admins are workers that change disjoint topics, configs and quotas and track the expected state. A change with an
+// unknown outcome may still be applied late, so its resource is not changed again and may be in either state.
 type admins struct {
 	front  *node
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	mu      sync.Mutex
-	things  map[string]*thing
+	things  map[string]*resource
 	ids     map[int64]bool
 	faults  []string
 	acked   map[string]int64 // by kind of change
@@ -39,20 +38,20 @@ type admins struct {
 	gate sync.RWMutex // held for writing while the workload pauses
 }
 
-// thing is a topic or a user with a quota.
-type thing struct {
+// resource is a topic or a user with a quota.
+type resource struct {
 	name string
-	may  []string // the states it may be in; more than one: its last change is of unknown outcome
+	may  []string // possible states; several if the last outcome is unknown
 }
 
 const absent = "absent"
 
-// errRefused is a change that certainly did not happen.
-var errRefused = errors.New("refused")
+// errRejected marks a change that was definitely not applied.
+var errRejected = errors.New("refused")
 
 func startAdmins(front *node, random *rand.Rand) *admins {
 	ctx, cancel := context.WithCancel(context.Background())
-	a := &admins{front: front, cancel: cancel, things: map[string]*thing{}, ids: map[int64]bool{}, acked: map[string]int64{}, unknown: map[string]int64{}, refused: map[string]int64{}}
+	a := &admins{front: front, cancel: cancel, things: map[string]*resource{}, ids: map[int64]bool{}, acked: map[string]int64{}, unknown: map[string]int64{}, refused: map[string]int64{}}
 	for worker := range 4 {
 		r := rand.New(rand.NewPCG(random.Uint64(), random.Uint64()))
 		a.wg.Go(func() { a.topics(ctx, worker, r) })
@@ -71,13 +70,13 @@ func (a *admins) stop() {
 func (a *admins) pause()  { a.gate.Lock() }
 func (a *admins) resume() { a.gate.Unlock() }
 
-// client asks once: a request that is sent again could be carried out again, after the next one.
+// client returns a client without retries, because a retry could be applied after the next request.
 func (a *admins) client() *kgo.Client {
 	return a.front.client(kgo.RequestRetries(0), kgo.RetryTimeout(5*time.Second))
 }
 
-// change makes one change of a thing: from the state it is in to another. It waits while the workload pauses.
-func (a *admins) change(ctx context.Context, kind string, t *thing, to string, do func(ctx context.Context) error) {
+// change moves a resource to a new state. It blocks while the workload is paused.
+func (a *admins) change(ctx context.Context, kind string, t *resource, to string, do func(ctx context.Context) error) {
 	a.gate.RLock()
 	defer a.gate.RUnlock()
 	if ctx.Err() != nil {
@@ -97,7 +96,7 @@ func (a *admins) change(ctx context.Context, kind string, t *thing, to string, d
 	case err == nil:
 		t.may = []string{to}
 		a.acked[kind]++
-	case errors.Is(err, errRefused):
+	case errors.Is(err, errRejected):
 		t.may = []string{was}
 		a.refused[kind]++
 	default:
@@ -108,20 +107,19 @@ func (a *admins) change(ctx context.Context, kind string, t *thing, to string, d
 	}
 }
 
-// free says that a thing may be changed again.
-func (t *thing) free() bool { return len(t.may) == 1 }
+// free reports whether the resource may be changed again.
+func (t *resource) free() bool { return len(t.may) == 1 }
 
-// refusedIf turns errors by which a server says that it has not done anything into errRefused.
-func refusedIf(err error, codes ...*kerr.Error) error {
+// rejectedIf maps the given error codes to errRejected.
+func rejectedIf(err error, codes ...*kerr.Error) error {
 	for _, code := range codes {
 		if errors.Is(err, code) {
-			return errRefused
+			return errRejected
 		}
 	}
 	return err
 }
 
-// topicState is a topic in words.
 func topicState(partitions int, retention string) string {
 	return fmt.Sprintf("%d partitions, retention.ms %s", partitions, retention)
 }
@@ -131,18 +129,18 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 	c := a.client()
 	admin := kadm.NewClient(c)
 	admin.SetTimeoutMillis(4000)
-	var live []*thing
+	var live []*resource
 	made := 0
 	for ctx.Err() == nil {
-		live = slices.DeleteFunc(live, func(t *thing) bool { return !t.free() || t.may[0] == absent })
+		live = slices.DeleteFunc(live, func(t *resource) bool { return !t.free() || t.may[0] == absent })
 		switch {
 		case len(live) == 0 || len(live) < 8 && random.IntN(3) == 0:
-			t := &thing{name: fmt.Sprintf("topic-%d-%d", worker, made), may: []string{absent}}
+			t := &resource{name: fmt.Sprintf("topic-%d-%d", worker, made), may: []string{absent}}
 			made++
 			partitions, retention := 1+random.IntN(3), strconv.Itoa(1_000_000+random.IntN(1_000_000))
 			a.change(ctx, "create", t, topicState(partitions, retention), func(ctx context.Context) error {
 				_, err := admin.CreateTopic(ctx, int32(partitions), 3, map[string]*string{"retention.ms": &retention}, t.name)
-				return refusedIf(err, kerr.InvalidReplicationFactor)
+				return rejectedIf(err, kerr.InvalidReplicationFactor)
 			})
 			live = append(live, t)
 		default:
@@ -165,7 +163,7 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 					if err == nil {
 						err = resp.Error()
 					}
-					return refusedIf(err, kerr.InvalidReplicationFactor)
+					return rejectedIf(err, kerr.InvalidReplicationFactor)
 				})
 			default:
 				other := strconv.Itoa(1_000_000 + random.IntN(1_000_000))
@@ -189,12 +187,12 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 func (a *admins) quotas(ctx context.Context, random *rand.Rand) {
 	c := a.client()
 	admin := kadm.NewClient(c)
-	var users []*thing
+	var users []*resource
 	made := 0
 	for ctx.Err() == nil {
-		users = slices.DeleteFunc(users, func(t *thing) bool { return !t.free() })
+		users = slices.DeleteFunc(users, func(t *resource) bool { return !t.free() })
 		if len(users) < 4 {
-			users = append(users, &thing{name: fmt.Sprintf("user-%d", made), may: []string{absent}})
+			users = append(users, &resource{name: fmt.Sprintf("user-%d", made), may: []string{absent}})
 			made++
 		}
 		t := users[random.IntN(len(users))]
@@ -220,7 +218,7 @@ func (a *admins) quotas(ctx context.Context, random *rand.Rand) {
 	}
 }
 
-// producers asks for producer ids, of which none may be given twice.
+// producers requests producer IDs and checks that they are unique.
 func (a *admins) producers(ctx context.Context) {
 	c := a.client()
 	for ctx.Err() == nil {
@@ -274,8 +272,8 @@ func (a *admins) totals() string {
 	return strings.Join(all, "; ")
 }
 
-// wrongAt holds what one broker shows against what must be, again until all is right or the time is up: a broker's image
-// may be a little behind.
+// wrongAt returns the differences between a broker's metadata and the expected state. It retries until the timeout
+// because the broker may lag.
 func (a *admins) wrongAt(addr string, within time.Duration) (wrong []string) {
 	deadline := time.Now().Add(within)
 	for {
@@ -313,7 +311,7 @@ func (a *admins) look(addr string) (wrong []string) {
 	return wrong
 }
 
-// statesAt is the state of every topic and user as one broker shows it.
+// statesAt returns the state of every topic and user as one broker shows it.
 func statesAt(ctx context.Context, addr string) (map[string]string, error) {
 	cl, broker, err := pinned(addr)
 	if err != nil {

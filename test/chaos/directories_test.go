@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dirOf waits for the directory, of those given, that a partition is made in.
+// dirOf waits until a partition is created in one of dirs and returns that directory.
 func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
@@ -30,9 +30,9 @@ func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
 	return ""
 }
 
-// untilRefused writes to a partition until that fails, and returns the error: a volume that has gone is met when a file is
+// untilRejected produces until a write fails and returns the error. A missing volume is detected only when a file is
 // opened on it.
-func (f *filler) untilRefused(topic string, partition int32) error {
+func (f *filler) untilRejected(topic string, partition int32) error {
 	f.t.Helper()
 	for range 2000 {
 		if err := f.write(topic, partition, 16<<10); err != nil {
@@ -43,11 +43,10 @@ func (f *filler) untilRefused(topic string, partition int32) error {
 	return nil
 }
 
-// TestS064_a_volume_goes_the_rest_serves: the volume of one of two log directories is unmounted under the node. Its
-// partitions answer KAFKA_STORAGE_ERROR, then have no leader; the rest serves on, new partitions go elsewhere, the command
-// line says what is offline. A restart without the volume serves the rest and takes no empty directory for the lost one.
-// When the last log directory goes, the process ends and says why.
-func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
+// TestS064_other_directories_survive_a_lost_volume: when one of two log directories is unmounted, its partitions return
+// KAFKA_STORAGE_ERROR and then lose their leader. The others stay available, new partitions avoid the directory, and
+// the CLI reports it offline. A restart does not mistake the empty mount point for the lost directory.
+func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "replica.high.watermark.checkpoint.interval.ms=100000")
 	stays, goes := filepath.Join(folder(t), "stays"), filepath.Join(disk, "goes")
@@ -62,9 +61,9 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	if dirOf(t, "logs", there, stays, goes) != goes {
 		t.Fatal("both partitions are in one directory")
 	}
-	ledger := newLedger()
-	f := &filler{t: t, n: n, ledger: ledger}
-	lost := &filler{t: t, n: n, ledger: newLedger()}
+	history := newHistory()
+	f := &filler{t: t, n: n, history: history}
+	lost := &filler{t: t, n: n, history: newHistory()}
 	for range 20 {
 		if err := errors.Join(f.write("logs", here, 16<<10), lost.write("logs", there, 16<<10)); err != nil {
 			t.Fatal(err)
@@ -73,7 +72,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
 		t.Fatal(err)
 	}
-	if err := lost.untilRefused("logs", there); !errors.Is(err, kerr.KafkaStorageError) {
+	if err := lost.untilRejected("logs", there); !errors.Is(err, kerr.KafkaStorageError) {
 		t.Fatalf("a write to a volume that has gone: %v\n%s", err, n.log())
 	}
 	serves := func(when string) {
@@ -87,7 +86,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 		if err := lost.write("logs", there, 1<<10); err == nil {
 			t.Fatalf("%s: a write to the lost directory succeeded", when)
 		}
-		checkLog(t, n, ledger, here)
+		checkLog(t, n, history, here)
 	}
 	serves("after the volume went")
 	createTopics(t, n, 2, 1, "later")
@@ -113,16 +112,17 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	n.kill()
 }
 
-// checkLog reads a partition's log back: what was acknowledged in it is there.
-func checkLog(t *testing.T, n *node, l *ledger, partition int32) {
+// checkLog verifies that a partition contains every acknowledged record.
+func checkLog(t *testing.T, n *node, l *history, partition int32) {
 	t.Helper()
 	if err := readOnce(n, "logs", partition); err != nil {
 		t.Fatalf("reading what is left: %v\n%s", err, n.log())
 	}
 }
 
-// TestS064_the_last_log_directory_goes: with no log directory left the process ends with an error that names it.
-func TestS064_the_last_log_directory_goes(t *testing.T) {
+// TestS064_exits_without_a_log_directory: when the last log directory is lost, the process exits with an error that
+// names it.
+func TestS064_exits_without_a_log_directory(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")
 	goes := filepath.Join(disk, "goes")
@@ -130,14 +130,14 @@ func TestS064_the_last_log_directory_goes(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 1, 1, "logs")
-	f := &filler{t: t, n: n, ledger: newLedger()}
+	f := &filler{t: t, n: n, history: newHistory()}
 	if err := f.write("logs", 0, 16<<10); err != nil {
 		t.Fatal(err)
 	}
 	if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
 		t.Fatal(err)
 	}
-	_ = f.untilRefused("logs", 0)
+	_ = f.untilRejected("logs", 0)
 	select {
 	case <-n.exited():
 	case <-time.After(20 * time.Second):
@@ -148,8 +148,8 @@ func TestS064_the_last_log_directory_goes(t *testing.T) {
 	}
 }
 
-// TestTheMetadataDirectoryGoes: the volume of the metadata log, which holds no partition, is unmounted under the node. Without it
-// the node can neither vote nor follow: the process ends within seconds, with status 1 and an error that names the directory.
+// TestTheMetadataDirectoryGoes: when the metadata log's volume is unmounted, the process exits within seconds with
+// status 1 and an error that names the directory.
 func TestTheMetadataDirectoryGoes(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")
@@ -158,7 +158,7 @@ func TestTheMetadataDirectoryGoes(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 1, 1, "logs")
-	f := &filler{t: t, n: n, ledger: newLedger()}
+	f := &filler{t: t, n: n, history: newHistory()}
 	for range 10 {
 		if err := f.write("logs", 0, 16<<10); err != nil {
 			t.Fatal(err)

@@ -43,9 +43,9 @@ func listing(t *testing.T, dir string) string {
 	return b.String()
 }
 
-// refused starts the node and wants one line on standard error that names each of want, status 1, and nothing
-// changed under the watched directory.
-func refused(t *testing.T, n *node, watched string, want ...string) {
+// expectStartFailure starts the node and expects exit status 1, one stderr line containing each of want, and no change
+// under watched.
+func expectStartFailure(t *testing.T, n *node, watched string, want ...string) {
 	t.Helper()
 	before := listing(t, watched)
 	cmd := n.command()
@@ -73,7 +73,7 @@ func refused(t *testing.T, n *node, watched string, want ...string) {
 	t.Log(strings.TrimSpace(line))
 }
 
-// formatted is a node that has run and was stopped, with a topic and a record.
+// formatted returns a node that has run and was stopped, with a topic and a record.
 func formatted(t *testing.T, settings ...string) *node {
 	n := newNode(t, settings...)
 	n.start()
@@ -98,8 +98,8 @@ func rewrite(t *testing.T, n *node, old, new string) {
 	}
 }
 
-// TestStartRefusals: a data directory that is locked, of another cluster or node, newer, unreadable, not ours, or on a
-// full disk: one clear line, exit status 1, nothing changed on disk.
+// TestStartRefusals: startup fails with one clear line and status 1, and changes nothing, if the data directory is
+// locked, foreign, of another cluster or node, too new, unreadable or full.
 func TestStartRefusals(t *testing.T) {
 	t.Run("locked", func(t *testing.T) {
 		n := newNode(t)
@@ -107,42 +107,42 @@ func TestStartRefusals(t *testing.T) {
 		n.mustAck("probe", "probe-1")
 		second := newNode(t)
 		second.data = n.data
-		// The running node's own files move on by themselves; what names the directory does not.
-		refused(t, second, filepath.Join(n.data, "probe-0"), n.data, "lock")
+		// Watch only an idle partition, because the running node changes its other files.
+		expectStartFailure(t, second, filepath.Join(n.data, "probe-0"), n.data, "lock")
 		n.mustAck("probe", "probe-2")
 		n.stop()
 	})
 	t.Run("another cluster", func(t *testing.T) {
 		n := formatted(t)
 		n.settings = append(n.settings, "cluster.id=AAAAAAAAAAAAAAAAAAAAAQ")
-		refused(t, n, n.data, n.data, "cluster.id", "AAAAAAAAAAAAAAAAAAAAAQ")
+		expectStartFailure(t, n, n.data, n.data, "cluster.id", "AAAAAAAAAAAAAAAAAAAAAQ")
 	})
 	t.Run("another node", func(t *testing.T) {
 		n := formatted(t)
 		n.settings = append(n.settings, "node.id=7")
-		refused(t, n, n.data, n.data, "node.id", "7")
+		expectStartFailure(t, n, n.data, n.data, "node.id", "7")
 	})
 	t.Run("newer", func(t *testing.T) {
 		n := formatted(t)
 		rewrite(t, n, "version=1", "version=2")
-		refused(t, n, n.data, n.data, "version", "2")
+		expectStartFailure(t, n, n.data, n.data, "version", "2")
 	})
 	t.Run("torn", func(t *testing.T) {
 		n := formatted(t)
 		rewrite(t, n, "cluster.id=", "cluster=")
-		refused(t, n, n.data, n.data, "cluster.id")
+		expectStartFailure(t, n, n.data, n.data, "cluster.id")
 	})
 	t.Run("foreign files", func(t *testing.T) {
 		n := newNode(t)
 		write(t, filepath.Join(n.data, "thesis.txt"), "the only copy")
-		refused(t, n, n.data, n.data, "thesis.txt")
+		expectStartFailure(t, n, n.data, n.data, "thesis.txt")
 	})
 	t.Run("partitions without meta.properties", func(t *testing.T) {
 		n := formatted(t)
 		if err := os.Remove(filepath.Join(n.data, "meta.properties")); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, n, n.data, n.data, "meta.properties")
+		expectStartFailure(t, n, n.data, n.data, "meta.properties")
 	})
 	t.Run("unreadable", func(t *testing.T) {
 		n := formatted(t)
@@ -153,24 +153,24 @@ func TestStartRefusals(t *testing.T) {
 		if err := os.Mkdir(name, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		refused(t, n, n.data, n.data, "meta.properties")
+		expectStartFailure(t, n, n.data, n.data, "meta.properties")
 	})
 	t.Run("a file in its place", func(t *testing.T) {
 		n := newNode(t)
 		write(t, n.data, "not a directory")
-		refused(t, n, n.dir, n.data)
+		expectStartFailure(t, n, n.dir, n.data)
 	})
 	t.Run("metadata log damaged", func(t *testing.T) {
 		n := formatted(t)
 		write(t, filepath.Join(n.data, "__cluster_metadata-0", "raft-state"), "garbage")
-		refused(t, n, n.data, "raft-state")
+		expectStartFailure(t, n, n.data, "raft-state")
 	})
 	t.Run("full at first start", func(t *testing.T) {
 		n := newNode(t)
 		disk := smallDisk(t, 1)
 		n.data = filepath.Join(disk, "data")
 		fill(t, disk)
-		refused(t, n, disk, n.data, "full")
+		expectStartFailure(t, n, disk, n.data, "full")
 	})
 	t.Run("full after a kill and without a reserve", func(t *testing.T) {
 		n := newNode(t, "log.dir.reserve.bytes=0")
@@ -180,7 +180,7 @@ func TestStartRefusals(t *testing.T) {
 		n.mustAck("probe", "probe-1")
 		n.kill()
 		name := fill(t, disk)
-		refused(t, n, disk, n.data, "full")
+		expectStartFailure(t, n, disk, n.data, "full")
 		if err := os.Remove(name); err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestStartRefusals(t *testing.T) {
 		n.start()
 		n.mustAck("probe", "probe-1")
 		second.settings[0] = n.settings[0]
-		refused(t, second, second.dir, n.addr())
+		expectStartFailure(t, second, second.dir, n.addr())
 		if _, err := os.Stat(second.data); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: %v", second.data, err)
 		}
@@ -210,8 +210,7 @@ func write(t *testing.T, name, text string) {
 	}
 }
 
-// TestKilledWhileFormatting: a kill at any rename, checkpoint or write of the first start leaves a directory that the
-// next start takes.
+// TestKilledWhileFormatting: a node starts after being killed at any rename, checkpoint or write of its first start.
 func TestKilledWhileFormatting(t *testing.T) {
 	for _, point := range []string{"rename-before", "rename-after", "checkpoint-tmp-written", "checkpoint-renamed", "metadata-snapshot-part", "metadata-snapshot-renamed", "log-append-written", "log-roll", "epoch-assigned"} {
 		for hit := 1; ; hit++ {

@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// scratch is a folder for what all tests share: the binary, classes, the clients' own logs.
+// scratch is the directory for shared build output and client logs.
 var scratch string
 
 func TestMain(m *testing.M) {
@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// clientLog is where a client's standard error goes.
+// clientLog returns where a client's standard error goes.
 func clientLog(name string) io.Writer {
 	f, err := os.OpenFile(filepath.Join(scratch, name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -49,9 +49,9 @@ type outcome struct {
 	passed map[string][]string // client -> scenarios
 	failed map[string][]string
 	cannot map[string]map[string]string // client -> scenario -> why
-	gaps   []gap                        // what the target does not serve
+	gaps   []gap                        // features that the target lacks
 
-	adminMethods []string // methods of Kafka's Admin that need what the target does not serve
+	adminMethods []string // Admin methods that need those features
 }
 
 var results = &outcome{passed: map[string][]string{}, failed: map[string][]string{}, cannot: map[string]map[string]string{}}

@@ -17,17 +17,16 @@ import (
 
 const requestTimeout = time.Second
 
-// A route is how the network treats a request. Any may be lost, and so may its answer.
+// A route configures network faults for a request. Requests and responses can always be lost.
 type route struct {
 	timeout time.Duration
-	// strays: it may arrive, or arrive again, long after its sender has gone on. Only transaction.version 2 is proof against
-	// that (KIP-890).
+	// strays allows very late or duplicate delivery, which only transaction.version 2 tolerates (KIP-890).
 	strays bool
 }
 
-// rpc has serve called at the other end, and answer called once: with silence, if nothing comes back in time.
-func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answer func(T)) {
-	answer = once(answer)
+// rpc runs serve remotely and delivers one result, which is silence on timeout.
+func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), respond func(T)) {
+	respond = once(respond)
 	carry := func(arrive func()) {
 		switch {
 		case w.fault(0.5, "message lost"):
@@ -37,7 +36,7 @@ func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answ
 			w.after(w.between(0, 5*time.Millisecond), arrive)
 		}
 	}
-	arrive := func() { serve(func(v T) { carry(func() { answer(v) }) }) }
+	arrive := func() { serve(func(v T) { carry(func() { respond(v) }) }) }
 	stray := r.strays && w.fault(4, "request arrives late")
 	if stray {
 		w.after(w.between(0, 4*time.Second), arrive)
@@ -45,12 +44,12 @@ func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), answ
 	if !stray || w.chance(50) {
 		carry(arrive)
 	}
-	w.after(r.timeout, func() { answer(silence) })
+	w.after(r.timeout, func() { respond(silence) })
 }
 
 // add is AddPartitionsToTxn at the coordinator.
 func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
-	w.txns.ask(func(response shard.Response) {
+	w.txns.submit(func(response shard.Response) {
 		if r := response.(*txn.AddReply); r.Missing != nil {
 			reply(txn.ErrTransactionAbortable)
 		} else {
@@ -59,7 +58,7 @@ func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
 	}, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.AddPartitions(w.now, to, req) })
 }
 
-// verify is what the leader of a partition does before the first write of a transaction: it asks the coordinator.
+// verify models the partition leader's check with the coordinator before a transaction's first write.
 func (w *pipeline) verify(p *partition, by txnProducer, take func() (log.TxnGuard, error), reply func(error), write func(log.TxnGuard)) {
 	leader := p.log
 	if leader == nil {
@@ -101,7 +100,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 	h := w.groups
 	w.verify(h.partition, by, func() (log.TxnGuard, error) { return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2()) }, reply, func(guard log.TxnGuard) {
 		h.flush()
-		h.ask(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		h.submit(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(w.now, to, req)
 			fx.Guard = guard
 			return fx
@@ -109,7 +108,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 	})
 }
 
-// sendMarkers takes what the transaction coordinator has decided to the partitions.
+// sendMarkers delivers the coordinator's pending transaction markers.
 func (w *pipeline) sendMarkers() {
 	if !w.txns.active {
 		return
@@ -124,7 +123,7 @@ func (w *pipeline) sendMarkers() {
 }
 
 func (w *pipeline) sendMarker(m txn.Marker, p *partition) {
-	h, reigns, v2 := w.txns, w.txns.reign(), m.Version >= txn.Version2
+	h, reigns, v2 := w.txns, w.txns.term(), m.Version >= txn.Version2
 	marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: h.epoch}
 	rpc(w, route{requestTimeout, v2 && w.onlyV2[m.ID]}, errRetry, func(reply func(error)) { w.writeMarker(p, marker, v2, reply) }, func(err error) {
 		switch {

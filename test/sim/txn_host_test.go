@@ -72,28 +72,28 @@ func (h *host[S, R]) load() {
 	h.apply(h.shard.Loaded(h.w.now))
 }
 
-// ask gives the shard a request. Without a coordinator nobody answers.
-func (h *host[S, R]) ask(answer func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
+// submit passes a request to the shard. There is no response without a coordinator.
+func (h *host[S, R]) submit(respond func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
 	if h.active {
 		h.last++
-		h.handles[h.last] = answer
+		h.handles[h.last] = respond
 		h.apply(request(h.shard, h.last))
 	}
 }
 
-func (h *host[S, R]) answer(to shard.ReplyTo, response shard.Response) {
-	answer := h.handles[to]
-	if answer == nil {
+func (h *host[S, R]) respond(to shard.ReplyTo, response shard.Response) {
+	respond := h.handles[to]
+	if respond == nil {
 		h.w.fail("request %d is answered twice: %+v", to, response)
 		return
 	}
 	delete(h.handles, to)
-	answer(response)
+	respond(response)
 }
 
-// later does something after a while, unless the coordinator has changed.
+// later calls do after d, unless the coordinator has changed.
 func (h *host[S, R]) later(d time.Duration, do func()) {
-	reigns := h.reign()
+	reigns := h.term()
 	h.w.after(d, func() {
 		if reigns() {
 			do()
@@ -101,13 +101,13 @@ func (h *host[S, R]) later(d time.Duration, do func()) {
 	})
 }
 
-// reign gives a function that says whether the present coordinator is still there.
-func (h *host[S, R]) reign() func() bool {
+// term returns a function that reports whether the current coordinator is still active.
+func (h *host[S, R]) term() func() bool {
 	epoch := h.epoch
 	return func() bool { return h.active && h.epoch == epoch }
 }
 
-// apply does what effects say. Before those of a producer the open batch must have been flushed.
+// apply executes effects. The open batch must be flushed before transactional ones.
 func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	producerID, opts := int64(-1), record.BuilderOptions{}
 	if fx.HasProducer {
@@ -133,14 +133,14 @@ func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	}
 	for _, r := range fx.Replies {
 		if !r.AfterCommit {
-			h.answer(r.To, r.Response)
+			h.respond(r.To, r.Response)
 			continue
 		}
 		h.onOutcome(func(err error) {
 			if err != nil {
 				r.Response = r.Response.Failed(err)
 			}
-			h.answer(r.To, r.Response)
+			h.respond(r.To, r.Response)
 		})
 	}
 	if fx.Write != 0 {
@@ -148,7 +148,7 @@ func (h *host[S, R]) apply(fx shard.Effects[R]) {
 	}
 }
 
-// onOutcome tells, once, whether all that was written so far is committed in time.
+// onOutcome calls back once, when all writes so far have committed or failed.
 func (h *host[S, R]) onOutcome(tell func(error)) {
 	switch {
 	case h.batch != nil:
@@ -180,7 +180,7 @@ func (h *host[S, R]) flush() {
 	}
 }
 
-// tick runs the clocks that have run out.
+// tick fires expired timers.
 func (h *host[S, R]) tick() {
 	for h.active {
 		if at, ok := h.shard.NextDeadline(); !ok || at.After(h.w.now) {

@@ -19,21 +19,21 @@ const (
 	heartbeatInterval = 500 * time.Millisecond
 )
 
-// A membership is a worker's place in the group, by either protocol.
+// A membership is a worker's group state under either protocol.
 type membership struct {
 	classic    bool
 	regex      bool // it subscribes by a regular expression
 	instanceID *string
 	memberID   string
 	generation int32   // or member epoch
-	owned      []int32 // what it works on
-	told       []int32 // what it is to work on from its next poll
-	inSync     bool    // consumer protocol: its last heartbeat was answered; classic: it need not join
-	lost       bool    // it is no member any more, and drops everything at its next poll
+	owned      []int32 // current partitions
+	assigned   []int32 // partitions as of the next poll
+	inSync     bool    // last heartbeat succeeded; classic: no rejoin needed
+	lost       bool    // fenced; drops its partitions at the next poll
 	leaving    bool
 }
 
-// callGroup sends a request to the group's coordinator. Silence is answered as errRetry.
+// callGroup sends a request to the group coordinator. A timeout yields errRetry.
 func callGroup[T any, P interface {
 	*T
 	shard.Response
@@ -42,21 +42,21 @@ func callGroup[T any, P interface {
 		if !k.w.groups.active {
 			reply(P(new(T)).Failed(errRetry))
 		}
-		k.w.groups.ask(reply, request)
+		k.w.groups.submit(reply, request)
 	}, func(r shard.Response) { k.run(func() { then(r.(P)) }) })
 }
 
 func (k *worker) own(partitions []int32) {
-	k.owned, k.told = partitions, partitions
+	k.owned, k.assigned = partitions, partitions
 	maps.DeleteFunc(k.positions, func(p int32, _ int64) bool { return !slices.Contains(partitions, p) })
 }
 
-// rebalance does what the group has asked for since the last poll, and says whether this one may go on.
+// rebalance applies pending assignment changes and reports whether the poll may continue.
 func (k *worker) rebalance() bool {
 	if k.lost {
-		k.lost, k.inSync, k.generation, k.told = false, false, 0, nil
+		k.lost, k.inSync, k.generation, k.assigned = false, false, 0, nil
 	}
-	k.own(k.told)
+	k.own(k.assigned)
 	switch {
 	case k.leaving:
 		k.leave()
@@ -82,8 +82,8 @@ func (k *worker) leave() {
 	k.exit("left")
 }
 
-// refused is what a member does about an error of the coordinator.
-func (k *worker) refused(err error) {
+// handleError handles an error from the group coordinator.
+func (k *worker) handleError(err error) {
 	k.w.note("%s/%d gets %v", k.memberID, k.generation, err)
 	k.inSync = false
 	switch {
@@ -116,7 +116,7 @@ func (k *worker) sendBeat(req *kmsg.ConsumerGroupHeartbeatRequest, then func(*gr
 	}, then)
 }
 
-// heartbeat sends one after another for as long as the process lives.
+// heartbeat sends heartbeats while the process lives.
 func (k *worker) heartbeat() {
 	switch {
 	case k.lost, k.classic && !k.inSync:
@@ -125,19 +125,19 @@ func (k *worker) heartbeat() {
 		req := &kmsg.HeartbeatRequest{Version: 4, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID}
 		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.Heartbeat(k.w.now, to, req) }, func(r *group.HeartbeatReply) {
 			if r.Err != nil && !errors.Is(r.Err, errRetry) && k.inSync {
-				k.refused(r.Err)
+				k.handleError(r.Err)
 			}
 			k.after(heartbeatInterval, k.heartbeat)
 		})
 	default:
 		k.sendBeat(k.consumerHeartbeat(), func(r *group.ConsumerHeartbeatReply) {
 			if r.Err != nil {
-				k.refused(r.Err)
+				k.handleError(r.Err)
 				k.soon(k.heartbeat)
 				return
 			}
 			if k.generation, k.inSync = r.Epoch, true; r.HasAssignment {
-				k.told = numbers(r.Assignment)
+				k.assigned = numbers(r.Assignment)
 			}
 			k.after(r.Interval, k.heartbeat)
 		})
@@ -149,7 +149,7 @@ func (k *worker) consumerHeartbeat() *kmsg.ConsumerGroupHeartbeatRequest {
 		Version: 1, Group: pipelineGroup, MemberID: k.memberID, InstanceID: k.instanceID, MemberEpoch: k.generation,
 		RebalanceTimeoutMillis: -1, Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
-	if held := slices.Concat(k.owned, k.told); len(held) > 0 {
+	if held := slices.Concat(k.owned, k.assigned); len(held) > 0 {
 		req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: inputID, Partitions: held})
 	}
 	if !k.inSync {
@@ -162,7 +162,7 @@ func (k *worker) consumerHeartbeat() *kmsg.ConsumerGroupHeartbeatRequest {
 	return req
 }
 
-// numbers are the partitions in lists of the one topic that there is.
+// numbers returns the partition numbers in lists. There is only one topic.
 func numbers(lists ...[]group.TopicPartitions) (partitions []int32) {
 	for _, t := range slices.Concat(lists...) {
 		partitions = append(partitions, t.Partitions...)
@@ -189,7 +189,7 @@ func (k *worker) join() {
 			k.memberID = r.MemberID
 		}
 		if r.Err != nil {
-			k.refused(r.Err)
+			k.handleError(r.Err)
 			k.soon(k.poll)
 			return
 		}
@@ -205,12 +205,12 @@ func (k *worker) sync(joined *group.JoinReply) {
 	}
 	partitions, withheld := k.w.inputs, false
 	if !joined.SkipAssignment {
-		req.GroupAssignment, withheld = dealOut(joined.Members, partitions)
+		req.GroupAssignment, withheld = assignCooperatively(joined.Members, partitions)
 	}
 	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects { return s.SyncGroup(k.w.now, to, req) }, func(r *group.SyncReply) {
 		defer k.soon(k.poll)
 		if r.Err != nil {
-			k.refused(r.Err)
+			k.handleError(r.Err)
 			return
 		}
 		assigned := assignedIn(r.Assignment)
@@ -222,8 +222,8 @@ func (k *worker) sync(joined *group.JoinReply) {
 	})
 }
 
-// dealOut is the leader's assignor. What another member still owns is withheld until the next rebalance (KIP-429).
-func dealOut(members []group.JoinedMember, partitions int32) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
+// assignCooperatively is the leader's assignor. What another member still owns is withheld until the next rebalance (KIP-429).
+func assignCooperatively(members []group.JoinedMember, partitions int32) (all []kmsg.SyncGroupRequestGroupAssignment, withheld bool) {
 	claims := map[int32][]int{}
 	for i, m := range members {
 		var subscription kmsg.ConsumerMemberMetadata

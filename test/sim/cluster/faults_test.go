@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// disturb does one thing to the cluster, by the seed's word.
-func (w *world) disturb() {
+// injectFault injects one random fault.
+func (w *world) injectFault() {
 	w.faults++
 	h := w.hosts[w.rng.IntN(len(w.hosts))]
 	l := h.now()
@@ -21,17 +21,17 @@ func (w *world) disturb() {
 		w.crash(h, l)
 	case n < 26:
 		pause := w.upTo(8 * time.Second)
-		w.lines.say("stop node %d, pause %s", h.id, pause)
+		w.lines.logf("stop node %d, pause %s", h.id, pause)
 		w.running.Go(func() { h.stop(pause) })
 	case n < 40:
 		other := w.rng.IntN(len(w.hosts) + 1)
-		w.lines.say("connections between %d and %d are cut", h.id, other)
+		w.lines.logf("connections between %d and %d are cut", h.id, other)
 		w.net.Reset(h.id, other)
 	case n < 55:
 		w.split(h)
 	case n < 62:
 		by, d := w.upTo(1500*time.Millisecond), w.upTo(15*time.Second)
-		w.lines.say("node %d is slow by %s for %s", h.id, by, d)
+		w.lines.logf("node %d is slow by %s for %s", h.id, by, d)
 		w.net.Delay(h.id, by)
 		w.after(d, func() { w.net.Delay(h.id, 0) })
 	case n < 70:
@@ -43,14 +43,14 @@ func (w *world) disturb() {
 			return
 		}
 		by, d := w.upTo(12*time.Second), w.upTo(20*time.Second)
-		w.lines.say("fetchers of node %d are slow by %s for %s", h.id, by, d)
+		w.lines.logf("fetchers of node %d are slow by %s for %s", h.id, by, d)
 		l.lagging.Store(int64(by))
 		w.after(d, func() { l.lagging.Store(0) })
 	case n < 90:
 		if l == nil {
 			return
 		}
-		w.lines.say("fetchers of node %d read bad answers", h.id)
+		w.lines.logf("fetchers of node %d read bad answers", h.id)
 		l.rotten.Store(int32(30 + w.rng.IntN(300)))
 		w.after(w.upTo(20*time.Second), func() { l.rotten.Store(0) })
 	case n < 93:
@@ -58,7 +58,7 @@ func (w *world) disturb() {
 			return
 		}
 		by := w.upTo(15*time.Second) - 4*time.Second
-		w.lines.say("the clock of node %d jumps by %s", h.id, by)
+		w.lines.logf("the clock of node %d jumps by %s", h.id, by)
 		w.coverage.hit("fault: a clock jumps")
 		l.skew.Add(int64(by))
 	case n < 94:
@@ -72,7 +72,7 @@ func (w *world) upTo(d time.Duration) time.Duration {
 	return d/20 + time.Duration(w.rng.Int64N(int64(d)))
 }
 
-// downNow is how many machines have no process that is ready.
+// downNow returns how many machines have no process that is ready.
 func (w *world) downNow() (n int) {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {
@@ -82,8 +82,8 @@ func (w *world) downNow() (n int) {
 	return n
 }
 
-func (w *world) crash(h *host, l *life) {
-	all := w.rng.IntN(12) == 0 // now and then the power of all fails
+func (w *world) crash(h *host, l *process) {
+	all := w.rng.IntN(12) == 0 // occasionally all hosts lose power
 	if !all && w.downNow() >= 2 {
 		return
 	}
@@ -102,14 +102,14 @@ func (w *world) crash(h *host, l *life) {
 			w.running.Go(func() { w.ghost(one, was, epoch) })
 		}
 		if one.crash(one.now(), loss, off, pause) {
-			w.lines.say("crash node %d, loss %d, machine off %v, pause %s", one.id, loss, off, pause)
+			w.lines.logf("crash node %d, loss %d, machine off %v, pause %s", one.id, loss, off, pause)
 			w.crashes++
 		}
 	}
 }
 
-// replaceDisks kills a broker, which comes back with one empty log directory or two; where it is no voter, as a new machine.
-func (w *world) replaceDisks(h *host, l *life) {
+// replaceDisks kills a broker and empties one or both log directories. A non-voter can return as a new machine.
+func (w *world) replaceDisks(h *host, l *process) {
 	if w.downNow() > 0 || !h.crash(l, vfs.LoseNothing, true, w.upTo(10*time.Second)) {
 		return
 	}
@@ -117,13 +117,13 @@ func (w *world) replaceDisks(h *host, l *life) {
 	if h.id <= w.controllers {
 		dirs = dirs[w.rng.IntN(2):2]
 	}
-	w.lines.say("node %d gets empty disks for %v", h.id, dirs)
+	w.lines.logf("node %d gets empty disks for %v", h.id, dirs)
 	w.coverage.hit("fault: a broker comes back with an empty disk")
 	w.crashes++
 	h.wipe(dirs...)
 }
 
-// split blocks ways from or to a host.
+// split blocks links from or to a host.
 func (w *world) split(h *host) {
 	d := w.upTo(20 * time.Second)
 	for _, other := range append(w.hosts, &host{id: clientHost}) {
@@ -132,20 +132,20 @@ func (w *world) split(h *host) {
 		}
 		how := w.rng.IntN(3)
 		if how != 1 {
-			w.lines.say("from %d to %d is blocked for %s", h.id, other.id, d)
+			w.lines.logf("from %d to %d is blocked for %s", h.id, other.id, d)
 			w.after(d, w.net.Block(h.id, other.id))
 		}
 		if how != 2 {
-			w.lines.say("from %d to %d is blocked for %s", other.id, h.id, d)
+			w.lines.logf("from %d to %d is blocked for %s", other.id, h.id, d)
 			w.after(d, w.net.Block(other.id, h.id))
 		}
 	}
 }
 
-// freeze stops all that a host says and hears, as if its process did not run.
+// freeze blocks all of a host's traffic, as if its process were paused.
 func (w *world) freeze(h *host) {
 	d := w.upTo(15 * time.Second)
-	w.lines.say("node %d is paused for %s", h.id, d)
+	w.lines.logf("node %d is paused for %s", h.id, d)
 	for _, other := range append(w.hosts, &host{id: clientHost}) {
 		if other.id != h.id {
 			w.after(d, w.net.Block(h.id, other.id))
@@ -154,22 +154,22 @@ func (w *world) freeze(h *host) {
 	}
 }
 
-// breakDisk makes operations fail; what is not repaired in place is so by the next start.
-func (w *world) breakDisk(h *host, l *life) {
+// breakDisk makes disk operations fail, until the next start at the latest.
+func (w *world) breakDisk(h *host, l *process) {
 	if l == nil || w.downNow() >= 2 {
 		return
 	}
 	b := &brokenDisk{part: []string{"/d1", "/d2", "/d1", "/d2", "/meta"}[w.rng.IntN(5)]}
 	d := w.upTo(12 * time.Second)
 	switch w.rng.IntN(3) {
-	case 0: // no room for a while: writes are taken back
+	case 0: // temporarily full: writes are rolled back
 		b.kind, b.err, b.short = vfs.OpWrite, syscall.ENOSPC, true
 	case 1:
 		b.kind, b.err, b.short = vfs.OpWrite, syscall.EIO, true
 	case 2:
 		b.kind, b.err = vfs.OpSync, syscall.EIO
 	}
-	w.lines.say("disk %s of node %d fails for %s: %s %v", b.part, h.id, d, b.kind, b.err)
+	w.lines.logf("disk %s of node %d fails for %s: %s %v", b.part, h.id, d, b.kind, b.err)
 	l.broken.Store(b)
 	w.after(d, func() {
 		l.broken.Store(nil)
@@ -181,12 +181,12 @@ func (w *world) breakDisk(h *host, l *life) {
 
 func (w *world) pauseOf(id int) time.Duration { return time.Duration(id) * time.Second }
 
-// ghost has the last fetches of a process that is dead arrive when another one runs in its place, with an older log: they
-// must count for nothing (KIP-903).
-func (w *world) ghost(h *host, was *life, epoch int64) {
+// ghost delivers a dead process's delayed fetches after the broker has restarted with a shorter log. Leaders must
+// ignore them (KIP-903).
+func (w *world) ghost(h *host, was *process, epoch int64) {
 	c := w.newClient("ghost", uint64(was.number)<<8|uint64(h.id))
 	defer c.close()
-	var l *life
+	var l *process
 	for l = h.now(); l == nil || l == was || !l.ready.Load(); l = h.now() {
 		select {
 		case <-w.quiet:
@@ -204,7 +204,7 @@ func (w *world) ghost(h *host, was *life, epoch int64) {
 			t := kmsg.NewFetchRequestTopic()
 			t.Topic, t.TopicID, t.Partitions = q.topic, q.id, append(t.Partitions, q.partition)
 			req.Topics = append(req.Topics, t)
-			if resp, err := c.ask(w.load, q.leader, 2*time.Second, req); err == nil {
+			if resp, err := c.request(w.load, q.leader, 2*time.Second, req); err == nil {
 				if r := resp.(*kmsg.FetchResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 && r.Topics[0].Partitions[0].ErrorCode == 0 {
 					w.ghostsServed.Add(1)
 				}
@@ -221,7 +221,7 @@ type ghostFetch struct {
 	partition kmsg.FetchRequestTopicPartition
 }
 
-// ledByOthers is what a follower on h that lacks nothing would ask.
+// ledByOthers returns the fetches that a caught-up follower on h would send.
 func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -235,7 +235,7 @@ func (w *world) ledByOthers(h *host) (out []ghostFetch) {
 				continue
 			}
 			one, err := n.Replicas().PartitionByID(t.id, p.id)
-			// A leader that still has the dead process in sync is right to believe it, and it never had these records.
+			// Skip leaders with the dead process still in the ISR: they would rightly trust this forged offset.
 			if err != nil || slices.Contains(one.Role().ISR, int32(h.id)) {
 				continue
 			}

@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// A loop is virtual time: events in the order of their instants, and of their making within one instant.
+// A loop runs events in virtual time, ordered by time and then by creation.
 type loop struct {
 	rng   *rand.Rand
 	now   time.Duration // since the beginning
 	queue []event       // a heap
 	seq   uint64
-	hash  uint64 // over all that was marked
+	hash  uint64 // hash of the trace
 	steps []string
 	err   error // why the run is over
 }
@@ -35,7 +35,7 @@ func newLoop(seed uint64) *loop {
 	return &loop{rng: rand.New(rand.NewPCG(seed, 0x57e1e)), hash: 14695981039346656037}
 }
 
-// at runs something at an instant.
+// at schedules run for the given time.
 func (l *loop) at(when time.Duration, run func()) {
 	l.seq++
 	l.queue = append(l.queue, event{max(when, l.now), l.seq, run})
@@ -76,14 +76,14 @@ func (l *loop) step() {
 
 func (l *loop) chance(percent float64) bool { return l.rng.Float64()*100 < percent }
 
-// between is a random duration, from low to high.
+// between returns a random duration, from low to high.
 func (l *loop) between(low, high time.Duration) time.Duration {
 	return low + time.Duration(l.rng.Int64N(int64(high-low)+1))
 }
 
 func pick[T any](l *loop, from []T) T { return from[l.rng.IntN(len(from))] }
 
-// mark makes something part of the trace.
+// mark adds an event to the trace hash.
 func (l *loop) mark(kind string, values ...int64) {
 	for i := range len(kind) {
 		l.hash = (l.hash ^ uint64(kind[i])) * 1099511628211
@@ -94,7 +94,7 @@ func (l *loop) mark(kind string, values ...int64) {
 	}
 }
 
-// note marks something that a report shows.
+// note adds a line to the trace and the failure report.
 func (l *loop) note(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	l.mark(text)

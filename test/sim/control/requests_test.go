@@ -10,17 +10,16 @@ import (
 	"github.com/stelelog/stele/internal/quorum"
 )
 
-// A request is one that a broker or an administrator makes of the active controller, and what is known of it besides what
-// whoever made it hears.
+// A request is a broker or admin request to the active controller, with the checker's record of its execution.
 type request struct {
 	w *world
-	// run is what the controller does.
+	// run executes the request on the controller.
 	run func(c *controller.Controller, at controller.At) controller.Result
-	// holds, when set, says what is wrong with carrying this out in a cluster like that.
+	// holds, if set, returns an error if the request must not execute on this image.
 	holds func(before *metadata.Image) error
 	what  string
 
-	// Where it was computed, if it was.
+	// Set when the request executes.
 	ran     bool
 	server  int32
 	epoch   int32
@@ -29,33 +28,33 @@ type request struct {
 	records []metadata.Record
 }
 
-// answer is what whoever asked hears.
-type answer struct {
+// response is the result seen by the client.
+type response struct {
 	reply any
 	err   error
 }
 
-// send brings a request to a controller; done hears the answer, or that there was none in time.
-func (r *request) send(from, to int32, within time.Duration, done func(a answer, ok bool)) {
+// send delivers the request and passes the response to done, with ok false on timeout.
+func (r *request) send(from, to int32, within time.Duration, done func(a response, ok bool)) {
 	s := r.w.servers[to]
 	r.w.net.call(from, to, within, func(reply func(any)) {
 		if !s.up || s.core == nil {
-			reply(answer{err: quorum.ErrBrokerNotAvailable})
+			reply(response{err: quorum.ErrBrokerNotAvailable})
 			return
 		}
 		r.give(s, reply)
 	}, func(a any, ok bool) {
 		if !ok {
-			done(answer{}, false)
+			done(response{}, false)
 			return
 		}
-		done(a.(answer), true)
+		done(a.(response), true)
 	})
 }
 
 func (r *request) give(s *server, reply func(any)) {
 	since := r.w.check.image.Epoch()
-	s.ask(&quorum.Request{
+	s.submit(&quorum.Request{
 		Run: func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 			r.ran, r.server, r.epoch, r.next, r.image = true, s.id, s.core.Status().LeaderEpoch, next, c.Image()
 			result := r.run(c, controller.At{Now: now, Next: next})
@@ -68,14 +67,14 @@ func (r *request) give(s *server, reply func(any)) {
 				r.w.fail("controller %d answers %s in epoch %d, which came when epoch %d had begun", s.id, r.what, r.epoch, since)
 			}
 			if err == nil && r.ran {
-				r.w.check.answered(r)
+				r.w.check.checkResponse(r)
 			}
-			reply(answer{value, err})
+			reply(response{value, err})
 		},
 	})
 }
 
-// computed holds a controller to it that it computes on what its log comes to, and not before it is known what that is.
+// computed checks that a controller executed the request on the state of its fully replayed log.
 func (k *checker) computed(r *request) {
 	if r.image.Offset() != r.next-1 {
 		k.w.fail("controller %d computes on an image that ends at %d what is to be at %d", r.server, r.image.Offset(), r.next)
@@ -87,7 +86,7 @@ func (k *checker) computed(r *request) {
 	}})
 }
 
-// committedAs says whether the records of a request are in the truth where they were made for.
+// committedAs reports whether the request's records were committed at their intended offsets.
 func (k *checker) committedAs(r *request) bool {
 	i, ok := k.find(r.next)
 	if !ok || k.truth[i].raw.PartitionLeaderEpoch() != r.epoch || k.truth[i].raw.IsControl() {
@@ -101,8 +100,8 @@ func (k *checker) committedAs(r *request) bool {
 	return false
 }
 
-// answered holds a controller to what it has answered.
-func (k *checker) answered(r *request) {
+// checkResponse checks a response against the reference log.
+func (k *checker) checkResponse(r *request) {
 	k.claims = append(k.claims, claim{r.next + int64(len(r.records)), func() {
 		before := k.imageAt(r.next)
 		if before == nil || len(r.records) > 0 && !k.committedAs(r) {
@@ -120,7 +119,7 @@ func (k *checker) answered(r *request) {
 	}})
 }
 
-// notExecuted says whether an answer means that nothing was done, and nothing will be.
+// notExecuted reports whether err guarantees that the request never takes effect.
 func notExecuted(r *request, err error) bool {
 	return !r.ran && (errors.Is(err, quorum.ErrNotController) || errors.Is(err, quorum.ErrBrokerNotAvailable))
 }

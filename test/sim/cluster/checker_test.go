@@ -9,19 +9,19 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// judge looks at every replica of every partition, and says what is wrong.
-type judge struct {
+// checker verifies the invariants on every replica of every partition.
+type checker struct {
 	w       *world
-	truth   map[place]known
+	truth   map[recordKey]known
 	mirrors map[mirrorKey]*mirror
 	buffer  []byte
 
 	truncations, looks int
-	lost, lostByPower  int // acknowledged or shown records that an unclean election, or the power of all replicas, has cost
+	lost, lostByPower  int // records lost to unclean elections, and to power loss on all replicas
 }
 
-// place is where records must be the same on all replicas (P4, P7).
-type place struct {
+// recordKey identifies a record that must be identical on all replicas (P4, P7).
+type recordKey struct {
 	partition *partitionState
 	offset    int64
 	epoch     int32
@@ -33,23 +33,23 @@ type known struct {
 	before    int64 // the offset and epoch of the record before it; -1 where the log began here
 	beforeIn  int32
 	broker    int
-	begins    bool // nothing is known of what was before
+	begins    bool // the preceding record is unknown
 	brokerRun int
 }
 
-// mirror is the log of one replica as it was read last.
+// mirror is the checker's copy of a replica's log.
 type mirror struct {
-	l       *life
+	l       *process
 	p       *replica.Partition
 	start   int64 // the log start seen last
 	startIn int32 // a leader epoch in or after which it was set
-	seenIn  int32 // the leader epoch of its role at the last look
+	seenIn  int32 // leader epoch at the last check
 	entries []entry
-	role    int32 // the leader epoch in which it was judged as a leader last
+	role    int32 // last epoch in which it was checked as leader
 }
 
 type mirrorKey struct {
-	l *life
+	l *process
 	p *partitionState
 }
 
@@ -60,25 +60,25 @@ type entry struct {
 	epoch  int32
 }
 
-// evidence is a record that somebody was promised: it was acknowledged by the rules of acks=all, or a consumer has seen it.
+// evidence is a record that must not be lost, because it was acknowledged with acks=all or consumed.
 type evidence struct {
 	offset int64
 	id     uint64
-	// It was promised in a leader epoch of at least low and at most high.
+	// The record was committed in a leader epoch in [low, high].
 	low, high int32
 	what      string
 	judgedIn  int32 // the leader epoch in which a leader was found to have it
-	// isr was in sync then. When all of them have lost what was not synced since the record was written, so may the record
-	// be; not so where each record is flushed before it is acknowledged.
+	// isr is the ISR at that time. The record may be lost if all its members have since lost unsynced data, unless the
+	// topic flushes before acknowledging.
 	isr []int32
 	at  time.Time // when it was written, or before
 }
 
-func newJudge(w *world) *judge {
-	return &judge{w: w, truth: map[place]known{}, mirrors: map[mirrorKey]*mirror{}}
+func newChecker(w *world) *checker {
+	return &checker{w: w, truth: map[recordKey]known{}, mirrors: map[mirrorKey]*mirror{}}
 }
 
-// end is the offset after the last record of the mirror.
+// end returns the offset after the last record of the mirror.
 func (m *mirror) end() int64 {
 	if n := len(m.entries); n > 0 {
 		return m.entries[n-1].offset + 1
@@ -95,8 +95,8 @@ func (m *mirror) at(offset int64) (entry, bool) {
 	return m.entries[i], true
 }
 
-// look reads what is new in all logs, and checks it. whole: everything is read again.
-func (j *judge) look(whole bool) error {
+// check verifies the new records in all logs, or all records if whole is set.
+func (j *checker) check(whole bool) error {
 	j.looks++
 	for key := range j.mirrors {
 		if key.l.h.now() != key.l || key.p.topic.deleted {
@@ -154,7 +154,7 @@ func (j *judge) look(whole bool) error {
 }
 
 // read brings the mirror of a replica up to date. nil: the replica went away meanwhile.
-func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
+func (j *checker) read(l *process, p *partitionState, one *replica.Partition, whole bool) (*mirror, core.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
@@ -171,7 +171,7 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	if whole {
 		m.entries = m.entries[:0]
 	}
-	// What was read stays unless it was cut: the record before the end then has another epoch.
+	// Keep the mirrored records unless the log was truncated, which changes the epoch at the last mirrored offset.
 	had := len(m.entries)
 	for n := len(m.entries); n > 0; n-- {
 		last := m.entries[n-1]
@@ -186,9 +186,9 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	if len(m.entries) < had {
 		j.truncations++
 	}
-	// An empty log may take the whole of a batch that begins below it, and one that was cut may begin again anywhere.
+	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
 	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible && !p.uncleanBetween(m.startIn, p.leaderEpoch)
-	if pos.LogStart != start && seenBefore { // by the replica's own word: it may be many epochs behind the controllers
+	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
 	}
 	m.seenIn = one.Role().LeaderEpoch
@@ -203,7 +203,7 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 	for {
 		raw, err := one.ReadLog(max(m.end(), pos.LogStart), j.space())
 		if err != nil {
-			return nil, pos, nil // cut, closed or moved while it was read: next time
+			return nil, pos, nil // truncated, closed or moved meanwhile; retry later
 		}
 		if len(raw) == 0 {
 			return m, pos, nil
@@ -216,7 +216,7 @@ func (j *judge) read(l *life, p *partitionState, one *replica.Partition, whole b
 
 var errEnough = fmt.Errorf("enough")
 
-// same says whether the record is still there.
+// same reports whether the record is still there.
 func same(raw []byte, e entry, ids bool) (is bool) {
 	_ = readBatches(raw, ids, func(b *readBatch) error {
 		for _, r := range b.records {
@@ -229,15 +229,15 @@ func same(raw []byte, e entry, ids bool) (is bool) {
 	return is
 }
 
-func (j *judge) space() []byte {
+func (j *checker) space() []byte {
 	if j.buffer == nil {
 		j.buffer = make([]byte, 0, 64<<10)
 	}
 	return j.buffer[:0]
 }
 
-// take adds a batch to a mirror (P1), and holds it against what other replicas have there (P4, P7).
-func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
+// take adds a batch to a mirror (P1) and compares it with the other replicas (P4, P7).
+func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 	if len(b.records) == 0 {
 		return nil
 	}
@@ -257,7 +257,7 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 			}
 			k.before, k.beforeIn = last.offset, last.epoch
 		}
-		at := place{p, e.offset, e.epoch}
+		at := recordKey{p, e.offset, e.epoch}
 		old, seen := j.truth[at]
 		switch {
 		case !seen || old.begins && !k.begins && old.id == k.id && old.crc == k.crc:
@@ -272,13 +272,13 @@ func (j *judge) take(m *mirror, p *partitionState, b *readBatch) error {
 	return nil
 }
 
-// leads checks a leader: that it is the one (P3), that it has what was promised (P5), and that the in-sync replicas have
-// what it shows (P6).
-func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
+// leads checks that a leader is unique (P3), has all committed records (P5), and exposes only records that the ISR has
+// (P6).
+func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
 	if leader, ok := p.leaders[role.LeaderEpoch]; ok && int(leader) != m.l.h.id {
 		return fmt.Errorf("P3: the controllers have made broker %d leader of that epoch", leader)
 	} else if !ok {
-		return nil // decided, and not read off the log yet
+		return nil // the checker has not replayed this epoch yet
 	}
 	for i := range p.evidence {
 		if err := j.has(m, p, &p.evidence[i], role.LeaderEpoch, hw); err != nil {
@@ -295,7 +295,7 @@ func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) e
 		}
 		l := j.w.hosts[id-1].now()
 		if l == nil || !l.ready.Load() {
-			continue // before it is registered, what it has may be less than the controllers believe
+			continue // may lack records until it has registered
 		}
 		one, err := l.node.Load().Replicas().PartitionByID(p.topic.id, p.id)
 		if err != nil || one.Err() != nil {
@@ -313,8 +313,8 @@ func (j *judge) leads(m *mirror, p *partitionState, role *core.Role, hw int64) e
 	return nil
 }
 
-// has checks one promise against a leader's log.
-func (j *judge) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
+// has checks that a leader's log contains a committed record.
+func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
 	if v.judgedIn >= epoch || v.offset < m.start {
 		return nil
 	}
@@ -328,7 +328,7 @@ func (j *judge) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw i
 		return nil
 	}
 	if epoch <= v.high {
-		return nil // by a leader that was there already: its log may be cut yet
+		return nil // an older leader, whose log may still be truncated
 	}
 	if p.uncleanBetween(v.low, epoch) {
 		j.lost++

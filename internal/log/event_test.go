@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A full disk under producers that try again is told once a second, with how often it was not; every one is counted.
-func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
+// Rollbacks on a full disk are logged once a second with a suppressed count, and each emits an event.
+func TestRollbackMessagesAreRateLimited(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	disk := x.onFault()
@@ -28,10 +28,10 @@ func TestRefusedAppendsDoNotFillTheLog(t *testing.T) {
 	if _, err := x.try(batch(1, 200, ts0), 0, AppendOptions{}); !IsFull(err) {
 		t.Fatalf("append on a full disk: %v", err)
 	}
-	if told := strings.Count(lines.String(), "append rolled back"); told != 2 || !strings.Contains(lines.String(), "suppressed=99") {
-		t.Errorf("%d lines:\n%s", told, lines.String())
+	if reported := strings.Count(lines.String(), "append rolled back"); reported != 2 || !strings.Contains(lines.String(), "suppressed=99") {
+		t.Errorf("%d lines:\n%s", reported, lines.String())
 	}
-	if counted := x.count(EventAppendTakenBack); counted != 101 {
+	if counted := x.count(EventAppendRolledBack); counted != 101 {
 		t.Errorf("%d events, want 101", counted)
 	}
 }

@@ -32,7 +32,7 @@ type reader struct {
 	done   chan struct{}
 }
 
-// startReader begins; a read that fails or gives nothing is kept.
+// startReader starts a reader that records failed and empty reads.
 func startReader(n *node, topic string) *reader {
 	r := &reader{stop: make(chan struct{}), done: make(chan struct{})}
 	go func() {
@@ -79,7 +79,7 @@ func readOnce(n *node, topic string, partition int32) error {
 	return nil
 }
 
-// end stops the reader and says what went wrong.
+// end stops the reader and reports its failures.
 func (r *reader) end(t *testing.T, n *node) {
 	t.Helper()
 	close(r.stop)
@@ -89,8 +89,8 @@ func (r *reader) end(t *testing.T, n *node) {
 	}
 }
 
-// roomOf asks the command line how full the node's directories are.
-func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) {
+// diskSpaceOf returns a directory's disk space level and growing topics from the CLI.
+func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []string) {
 	t.Helper()
 	out, err := exec.Command(stele, "cluster", "describe", "-o", "json", "-b", n.addr()).Output()
 	if err != nil {
@@ -124,12 +124,11 @@ func roomOf(t *testing.T, n *node, dir string) (level string, growing []string) 
 	return "", nil
 }
 
-// TestE072_disk_ladder: the disk of one of two log directories is filled and freed three times, under load, each time by
-// other means. Writes there get KAFKA_STORAGE_ERROR while a reserve is left, reads never stop, the other directory,
-// deletes and offset commits go on, the command line says which topic fills the disk, writes come back by themselves, and
-// at the end all that was acknowledged is there once. Then the node is killed, all of the disk is taken from outside,
-// and the node starts all the same.
-func TestE072_disk_ladder(t *testing.T) {
+// TestE072_disk_space_policy: when one of two log directories fills to its reserve, writes to it fail with
+// KAFKA_STORAGE_ERROR while reads, deletes, offset commits and the other directory keep working. The CLI names the
+// growing topic. Writes resume after space is freed in each of three ways, with no loss or duplicates. The node also
+// starts on a completely full disk.
+func TestE072_disk_space_policy(t *testing.T) {
 	disk := smallDisk(t, 64)
 	const reserve = 4 << 20
 	n := newNode(t, "offsets.topic.num.partitions=2", "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000",
@@ -153,9 +152,9 @@ func TestE072_disk_ladder(t *testing.T) {
 		return -1
 	}
 	logs, elsewhere := at("logs", full), at("logs", roomy)
-	ledger := newLedger()
-	judge := newJudge(t, n, ledger, "logs")
-	f := &filler{t: t, n: n, ledger: ledger}
+	history := newHistory()
+	checker := newChecker(t, n, history, "logs")
+	f := &filler{t: t, n: n, history: history}
 	for p := range int32(2) {
 		if err := f.write("logs", p, 1<<10); err != nil {
 			t.Fatal(err)
@@ -175,7 +174,7 @@ func TestE072_disk_ladder(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		b := &filler{t: t, n: n, ledger: ledger, next: 500000}
+		b := &filler{t: t, n: n, history: history, next: 500000}
 		for {
 			select {
 			case <-stop:
@@ -189,7 +188,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			time.Sleep(5 * time.Millisecond)
 		}
 	}()
-	other := &filler{t: t, n: n, ledger: newLedger()}
+	other := &filler{t: t, n: n, history: newHistory()}
 	var external string
 	for round, kind := range []string{"a topic is deleted", "records are deleted", "another process's file is removed"} {
 		var err error
@@ -204,7 +203,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			}
 		case 2:
 			external = fillTo(t, disk, reserve-1<<20)
-			time.Sleep(1500 * time.Millisecond) // a look at the volume is due
+			time.Sleep(1500 * time.Millisecond) // wait for the next free-space check
 			err = f.write("logs", logs, 2<<10)
 		}
 		if !errors.Is(err, kerr.KafkaStorageError) {
@@ -218,7 +217,7 @@ func TestE072_disk_ladder(t *testing.T) {
 		if err := admin.CommitAllOffsets(ctx, fmt.Sprintf("group-on-full-%d", round), commitOf("logs", logs, int64(round))); err != nil {
 			t.Fatalf("round %d: a commit on a full disk: %v\n%s", round, err, n.log())
 		}
-		level, growing := roomOf(t, n, full)
+		level, growing := diskSpaceOf(t, n, full)
 		if level != "reserve" {
 			t.Errorf("round %d: the directory's room is %q, growing %v", round, level, growing)
 		}
@@ -228,7 +227,7 @@ func TestE072_disk_ladder(t *testing.T) {
 		if _, err := admin.CreateTopics(ctx, 1, 1, nil, fmt.Sprintf("new-%d", round)); err != nil {
 			t.Errorf("round %d: a topic's creation: %v", round, err)
 		}
-		judge.judge("round "+fmt.Sprint(round)+", full", true)
+		checker.check("round "+fmt.Sprint(round)+", full", true)
 		switch round {
 		case 0:
 			if _, err := admin.DeleteTopic(ctx, "ballast"); err != nil {
@@ -248,7 +247,7 @@ func TestE072_disk_ladder(t *testing.T) {
 			}
 		}
 		f.untilWritable(fmt.Sprintf("round %d, %s", round, kind), "logs")
-		// Writes are back as soon as there is room for one; the next round begins when all of it is free.
+		// Writes resume early, so wait until all the space is free before the next round.
 		for deadline := time.Now().Add(20 * time.Second); freeOn(t, disk) < 40<<20; time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				t.Fatalf("round %d: %d bytes are free after %s\n%s", round, freeOn(t, disk), kind, n.log())
@@ -260,9 +259,9 @@ func TestE072_disk_ladder(t *testing.T) {
 	}
 	close(stop)
 	<-done
-	judge.judge("after three rounds", true)
+	checker.check("after three rounds", true)
 	reads.end(t, n)
-	t.Logf("%d reads; %d of %d writes in the background were refused; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(ledger.records))
+	t.Logf("%d reads; %d of %d writes in the background were refused; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(history.records))
 
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(full, ".stele-reserve")); err == nil {
@@ -284,19 +283,19 @@ func TestE072_disk_ladder(t *testing.T) {
 	if err := f.write("logs", elsewhere, 2<<10); err != nil {
 		t.Fatalf("a write to the other directory after a start on a full disk: %v\n%s", err, n.log())
 	}
-	judge.judge("started on a full disk", true)
+	checker.check("started on a full disk", true)
 	if err := os.Remove(external); err != nil {
 		t.Fatal(err)
 	}
 	f.untilWritable("started on a full disk, then freed", "logs")
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	if said, err := os.ReadFile(n.logFile()); err != nil || !strings.Contains(string(said), "log directory is full") {
 		t.Errorf("the log does not say that the directory is full: %v\n%s", err, n.log())
 	}
 }
 
-// TestSoftLimitSlowsProducers: below the soft limit producers are told to wait, and the disk fills far slower than they
-// could fill it; what retention allows goes at once, and then they are as fast as before.
+// TestSoftLimitSlowsProducers: below the soft limit producers are throttled and retention runs immediately. Throttling
+// ends once space is freed.
 func TestSoftLimitSlowsProducers(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "log.segment.delete.delay.ms=600000", "log.retention.check.interval.ms=600000",
@@ -319,12 +318,12 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 	}
 	fast := write(500 * time.Millisecond)
 	for range 40 {
-		if level, _ := roomOf(t, n, n.data); level == "soft limit" {
+		if level, _ := diskSpaceOf(t, n, n.data); level == "soft limit" {
 			break
 		}
 		write(100 * time.Millisecond)
 	}
-	if level, _ := roomOf(t, n, n.data); level != "soft limit" {
+	if level, _ := diskSpaceOf(t, n, n.data); level != "soft limit" {
 		t.Fatalf("the directory's room is %q\n%s", level, n.log())
 	}
 	slow := write(6 * time.Second)
@@ -337,7 +336,7 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(200 * time.Millisecond) {
-		level, _ := roomOf(t, n, n.data)
+		level, _ := diskSpaceOf(t, n, n.data)
 		if level == "plenty" || level == "filling" {
 			break
 		}
@@ -348,7 +347,7 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 	t.Logf("%d bytes in 0.5 s above the soft limit, %d in 6 s below it", fast, slow)
 }
 
-// freeOn is how many bytes are free on the file system of a directory.
+// freeOn returns how many bytes are free on the file system of a directory.
 func freeOn(t *testing.T, dir string) int64 {
 	t.Helper()
 	var st unix.Statfs_t
@@ -358,14 +357,14 @@ func freeOn(t *testing.T, dir string) int64 {
 	return int64(st.Bavail) * int64(st.Bsize)
 }
 
-// commitOf is one committed offset.
+// commitOf returns one committed offset.
 func commitOf(topic string, partition int32, at int64) kadm.Offsets {
 	var o kadm.Offsets
 	o.AddOffset(topic, partition, at, -1)
 	return o
 }
 
-// mustReady waits until the node answers requests.
+// mustReady waits until the node serves requests.
 func (n *node) mustReady() {
 	n.t.Helper()
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
@@ -377,7 +376,7 @@ func (n *node) mustReady() {
 	n.t.Fatalf("not ready\n%s", n.log())
 }
 
-// fillTo leaves so many bytes of the file system under dir, and returns the file that takes the rest.
+// fillTo creates a file that leaves left bytes free under dir and returns its path.
 func fillTo(t *testing.T, dir string, left int64) string {
 	t.Helper()
 	name := fill(t, dir)

@@ -17,20 +17,20 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// burden is what a node's connections cost it.
-type burden struct {
+// usage is a node's resource usage.
+type usage struct {
 	descriptors, goroutines int
 	resident                int64
 }
 
-func (b burden) String() string {
+func (b usage) String() string {
 	return fmt.Sprintf("%d descriptors, %d goroutines, %d MB", b.descriptors, b.goroutines, b.resident>>20)
 }
 
 var goroutineTotal = regexp.MustCompile(`goroutine profile: total (\d+)`)
 
-// burden looks at the process, and asks its HTTP listener for goroutines.
-func (n *node) burden(httpPort int) burden {
+// usage samples the process, and gets the goroutine count from its HTTP listener.
+func (n *node) usage(httpPort int) usage {
 	n.t.Helper()
 	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid()))
 	if err != nil {
@@ -55,11 +55,11 @@ func (n *node) burden(httpPort int) burden {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	return burden{len(fds), goroutines, resident}
+	return usage{len(fds), goroutines, resident}
 }
 
-// Clients that close half of their connection or reset it with a fetch parked, that send half a frame and fall silent,
-// or that never read a large answer: after connections.max.idle.ms, and a little, nothing of them is left.
+// All resources of a connection are released soon after connections.max.idle.ms if the client half-closes or resets it
+// during a delayed fetch, sends half a frame, or never reads a large response.
 func TestB058_broken_and_vanished_clients(t *testing.T) {
 	port := harness.FreePort(t)
 	n := newNode(t, "connections.max.idle.ms=5000", fmt.Sprintf("http.listen=127.0.0.1:%d", port))
@@ -67,13 +67,13 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	n.mustAck("probe", "probe-1")
 	n.createTopic("large", 1)
 	n.fill("large", 6, 900_000)
-	n.settled(6 * time.Second) // what filled it is idle by now
-	before := n.burden(port)
+	n.settled(6 * time.Second) // let the setup connections go idle
+	before := n.usage(port)
 	if err := probe.ResetPeak(n.pid()); err != nil {
 		t.Fatal(err)
 	}
 
-	parked := frameOf(fetchOf("probe", 1, 1<<20, 30*time.Second, 1<<20)) // more than there will be
+	parked := frameOf(fetchOf("probe", 1, 1<<20, 30*time.Second, 1<<20)) // never satisfied
 	unread := frameOf(fetchOf("large", 0, 5<<20, 0, 1))
 	open := func(count int, frame []byte) (conns []*net.TCPConn) {
 		for range count {
@@ -89,7 +89,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	halves, resets := open(250, parked), open(250, parked)
 	silent, deaf := open(200, parked[:len(parked)/2]), open(200, unread)
 	time.Sleep(500 * time.Millisecond)
-	during := n.burden(port)
+	during := n.usage(port)
 	for _, c := range halves {
 		_ = c.CloseWrite()
 	}
@@ -98,13 +98,13 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 		_ = c.Close()
 	}
 	begun := time.Now()
-	var after burden
-	// The bystander's connections and those that look are among what is counted.
-	gone := func(b burden) bool {
+	var after usage
+	// The counts include the bystander's and the monitoring connections.
+	gone := func(b usage) bool {
 		return b.descriptors <= before.descriptors+20 && b.goroutines <= before.goroutines+60
 	}
 	for {
-		after = n.burden(port)
+		after = n.usage(port)
 		if gone(after) || time.Since(begun) > 20*time.Second {
 			break
 		}
@@ -131,7 +131,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	if peak-before.resident > aboveIdle {
 		t.Errorf("%d MB above before, want at most %d", (peak-before.resident)>>20, aboveIdle>>20)
 	}
-	if served.p99 > harmed {
+	if served.p99 > maxBystanderP99 {
 		t.Errorf("a bystander was harmed: %v", served)
 	}
 }

@@ -14,14 +14,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hurt is a fault of a cluster, which lasts until heal. It gets the nodes in a random order.
-type hurt struct {
+// fault is a failure that lasts until heal. It receives the nodes in random order.
+type fault struct {
 	name string
 	do   func(c *cluster, order []int)
 }
 
-// hurts are the faults of processes and of the network.
-var hurts = []hurt{
+// nodeFaults are the process and network faults.
+var nodeFaults = []fault{
 	{"kill one", func(c *cluster, order []int) { c.crash(order[0]) }},
 	{"kill two", func(c *cluster, order []int) { c.crash(order[:2]...) }},
 	{"kill all", func(c *cluster, order []int) { c.crash(order...) }},
@@ -40,25 +40,23 @@ var hurts = []hurt{
 		c.network.filter(order[0]+1, order[1]+1, "tcp dport 9092-9093 reject with tcp reset")
 	}},
 	{"cut clients from one", func(c *cluster, order []int) { c.network.sever(0, order[0]+1) }},
-	{"lose the answers of one", func(c *cluster, order []int) { c.loseAnswers(order[0]) }},
+	{"lose the answers of one", func(c *cluster, order []int) { c.dropResponses(order[0]) }},
 }
 
-// diskHurts are the faults of disks.
-var diskHurts = []hurt{
+var diskFaults = []fault{
 	{"fill one disk", func(c *cluster, order []int) { c.fillDisk(order[0]) }},
 	{"fill two disks", func(c *cluster, order []int) { c.fillDisk(order[0]); c.fillDisk(order[1]) }},
 }
 
-// suffer does a hurt and lets it last: half of the time for longer than a session.
-func (c *cluster) suffer(h hurt, random *rand.Rand) {
+// inject applies a fault and waits, half of the time for longer than a broker session.
+func (c *cluster) inject(h fault, random *rand.Rand) {
 	h.do(c, random.Perm(len(c.nodes)))
 	<-time.After(time.Duration(200+random.IntN(6000)) * time.Millisecond)
 }
 
-// underFire hurts the cluster round by round for a time: each of the faults in turn, in a random order, and in every third
-// round two of them, the second while the first lasts. After each round it heals the cluster, waits until the topics are in
-// sync, and calls check.
-func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hurt, topics []string, check func(when string)) {
+// runFaults injects the faults in random order, one per round and two overlapping in every third round. After each
+// round it heals the cluster, waits until the topics are in sync, and calls check.
+func (c *cluster) runFaults(random *rand.Rand, length time.Duration, faults []fault, topics []string, check func(when string)) {
 	c.t.Helper()
 	var deck []int
 	done := map[string]int{}
@@ -74,7 +72,7 @@ func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hu
 			h := faults[deck[0]]
 			deck, names = deck[1:], append(names, h.name)
 			done[h.name]++
-			c.suffer(h, random)
+			c.inject(h, random)
 		}
 		when := fmt.Sprintf("after round %d %q", round, names)
 		c.heal()
@@ -86,8 +84,8 @@ func (c *cluster) underFire(random *rand.Rand, length time.Duration, faults []hu
 	c.t.Logf("%d rounds in %v: %v", round, time.Since(began).Round(time.Second), done)
 }
 
-// fireTime is how long a test keeps its cluster under fire: FIRE, or what is usual for it.
-func fireTime(t *testing.T, usual time.Duration) time.Duration {
+// faultDuration returns the duration in FIRE, or usual if it is unset.
+func faultDuration(t *testing.T, usual time.Duration) time.Duration {
 	v := os.Getenv("FIRE")
 	if v == "" {
 		return usual
@@ -99,7 +97,7 @@ func fireTime(t *testing.T, usual time.Duration) time.Duration {
 	return length
 }
 
-// heal undoes all hurts, and starts the nodes that were killed. A node that has ended by itself fails the test.
+// heal removes all faults and restarts killed nodes. An unexpected node exit fails the test.
 func (c *cluster) heal() {
 	c.t.Helper()
 	for _, repair := range slices.Backward(c.repairs) {
@@ -141,11 +139,11 @@ func (c *cluster) cutFrom(i int, others ...int) {
 	}
 }
 
-// loseAnswers drops a node's responses to clients, and resets those connections after heal: the clients must retry
+// dropResponses drops a node's responses to clients, and resets those connections after heal: the clients must retry
 // requests that the node has executed.
-func (c *cluster) loseAnswers(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
+func (c *cluster) dropResponses(i int) { c.network.filter(i+1, 0, "ct mark set 1 drop") }
 
-// fillDisk leaves a node not one free byte. The disk is shrunk first, so that there is little to fill.
+// fillDisk uses up a node's disk space, shrinking the disk first to save time.
 func (c *cluster) fillDisk(i int) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(c.disks[i], &stat); err != nil {

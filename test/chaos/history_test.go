@@ -18,63 +18,62 @@ type topicPartition struct {
 	Partition int32
 }
 
-// acked is one record that a producer was told is stored. Offset is -1 when the answer was that it had been
-// stored before.
+// acked is an acknowledged record. Offset is -1 if the response reported a duplicate.
 type acked struct {
 	topicPartition
 	Offset int64
 	Key    string
 }
 
-// commit is a position that a group was told is stored.
+// commit is an acknowledged offset commit.
 type commit struct {
 	Offset int64
 	Epoch  int32
 }
 
-// groupOffset is an offset of a partition as one group has it.
+// groupOffset identifies a group's offset in a partition.
 type groupOffset struct {
 	group string
 	topicPartition
 	offset int64
 }
 
-// ledger is what the broker has promised so far. Safe for concurrent use.
-type ledger struct {
+// history holds all acknowledged writes and commits. It is safe for concurrent use.
+type history struct {
 	mu      sync.Mutex
 	records []acked
 	commits map[string]map[topicPartition]commit
-	faults  []string // what clients were told that must not happen
+	faults  []string // violations seen by clients
 	kills   []kill
-	// late are the commits that may be stored after a higher one: those without an answer, which a cut link may still
-	// deliver, and those of a member that reads again from there.
+	// late holds commits that may be applied after a higher one: unacknowledged ones that the network may still
+	// deliver, and those of a member that rereads from there.
 	late map[groupOffset]bool
 }
 
-func newLedger() *ledger {
-	return &ledger{commits: map[string]map[topicPartition]commit{}, late: map[groupOffset]bool{}}
+func newHistory() *history {
+	return &history{commits: map[string]map[topicPartition]commit{}, late: map[groupOffset]bool{}}
 }
 
-func (l *ledger) acknowledged(r acked) {
+func (l *history) acknowledged(r acked) {
 	l.mu.Lock()
 	l.records = append(l.records, r)
 	l.mu.Unlock()
 }
 
-// committing notes a commit that is about to cross a network which may hold it back.
-func (l *ledger) committing(at groupOffset) {
+// committing records a commit that the network may delay.
+func (l *history) committing(at groupOffset) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.late[at] = true
 }
 
-func (l *ledger) mayComeLate(at groupOffset) bool {
+func (l *history) mayComeLate(at groupOffset) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.late[at]
 }
 
-func (l *ledger) committed(group string, tp topicPartition, c commit) {
+func (l *history) committed(group string, tp topicPartition, c commit) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.commits[group] == nil {
@@ -86,14 +85,14 @@ func (l *ledger) committed(group string, tp topicPartition, c commit) {
 	}
 }
 
-func (l *ledger) fault(format string, args ...any) {
+func (l *history) fault(format string, args ...any) {
 	l.mu.Lock()
 	l.faults = append(l.faults, fmt.Sprintf(format, args...))
 	l.mu.Unlock()
 }
 
-// promises is a copy of the ledger at one moment: what comes later is judged later.
-func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []string) {
+// snapshot returns a copy of the history.
+func (l *history) snapshot() ([]acked, map[string]map[topicPartition]commit, []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	commits := map[string]map[topicPartition]commit{}
@@ -103,8 +102,8 @@ func (l *ledger) promises() ([]acked, map[string]map[topicPartition]commit, []st
 	return l.records[:len(l.records):len(l.records)], commits, slices.Clone(l.faults)
 }
 
-// keep writes the history where a failure can be studied.
-func (l *ledger) keep(path string) {
+// keep saves the history for debugging.
+func (l *history) keep(path string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	commits := map[string]map[string]commit{}
@@ -123,8 +122,7 @@ func (l *ledger) keep(path string) {
 	}
 }
 
-// valueOf is the value that belongs to a key, so that a reader knows a record which was changed on the way. Half of
-// it can be compressed.
+// valueOf derives a half-compressible value from a key, so that readers can detect corruption.
 func valueOf(key string, size int) []byte {
 	h := fnv.New64a()
 	h.Write([]byte(key))
