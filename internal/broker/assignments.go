@@ -19,9 +19,8 @@ const (
 	assignmentBackoffMax  = 10 * time.Second
 )
 
-// assignments tells the controller in which directory each replica is, where the
-// metadata say otherwise (KIP-858). The newest word about a replica counts; one
-// request is in flight at a time.
+// assignments sends replicas' directory assignments to the controller (KIP-858). The latest assignment per replica
+// wins, and one request is in flight at a time.
 type assignments struct {
 	do     func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	id     int32
@@ -37,7 +36,7 @@ func newAssignments(id int32, logger *slog.Logger) *assignments {
 	return &assignments{id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1)}
 }
 
-// add notes that a replica is in dir. It does not block.
+// add queues an assignment without blocking.
 func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	a.pending[place] = dir
@@ -48,7 +47,7 @@ func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
 	}
 }
 
-// take copies the next request's worth of what is to be told.
+// take returns the assignments for the next request, leaving them queued.
 func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -62,7 +61,7 @@ func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
 	return batch
 }
 
-// settled drops what was told, unless something newer is known of it.
+// settled dequeues a completed assignment unless a newer one has replaced it.
 func (a *assignments) settled(place kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -71,7 +70,7 @@ func (a *assignments) settled(place kafka.TopicIDPartition, dir kafka.UUID) {
 	}
 }
 
-// run tells the controller until ctx ends.
+// run sends queued assignments until ctx is done.
 func (a *assignments) run(ctx context.Context) {
 	delay := assignmentBackoff
 	for {
@@ -98,7 +97,7 @@ func (a *assignments) run(ctx context.Context) {
 	}
 }
 
-// send tells one batch, and says whether all of it is settled.
+// send sends one batch and reports whether no retry is needed.
 func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition]kafka.UUID) bool {
 	resp, err := a.do(ctx, a.request(batch))
 	if err != nil {
@@ -106,7 +105,7 @@ func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition
 	}
 	answer := resp.(*kmsg.AssignReplicasToDirsResponse)
 	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
-		a.logger.Warn("the controller refuses the places of replicas, trying again", "replicas", len(batch), "cause", err)
+		a.logger.Warn("AssignReplicasToDirs failed; retrying", "replicas", len(batch), "cause", err)
 		return false
 	}
 	all := true
@@ -117,8 +116,7 @@ func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition
 				switch err := kerr.ErrorForCode(p.ErrorCode); err {
 				case nil:
 				case kerr.UnknownTopicID, kerr.UnknownTopicOrPartition, kerr.NotLeaderForPartition:
-					// The replica is not this broker's any more: there is nothing left to tell.
-					a.logger.Info("place of a replica is of no interest any more", "topic_id", place.TopicID, "partition", place.Partition, "cause", err)
+					a.logger.Info("dropping directory assignment: replica is no longer on this broker", "topicId", place.TopicID, "partition", place.Partition, "cause", err)
 				default:
 					all = false
 					continue

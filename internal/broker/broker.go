@@ -24,13 +24,13 @@ type Endpoint struct {
 	SecurityProtocol int16
 }
 
-// FeatureRange is a feature and the levels of it that this broker can work with.
+// FeatureRange is the range of a feature's levels that this broker supports.
 type FeatureRange struct {
 	Name     string
 	Min, Max int16
 }
 
-// Options of a Broker.
+// Options configures a Broker.
 type Options struct {
 	NodeID        int32
 	ClusterID     string
@@ -39,10 +39,10 @@ type Options struct {
 	Advertised    []Endpoint
 	Features      []FeatureRange
 	LogDirIDs     [][16]byte // ids of the online log directories
-	MetadataDirID [16]byte   // directory id that the metadata observer shows
-	// PreviousBrokerEpoch is what the clean-shutdown files agree on, -1 unknown (KIP-966).
+	MetadataDirID [16]byte   // directory ID sent in metadata fetches
+	// PreviousBrokerEpoch is the epoch in the clean shutdown files, or -1 (KIP-966).
 	PreviousBrokerEpoch int64
-	Controllers         []Controller // where to look for the quorum
+	Controllers         []Controller // voters or bootstrap servers
 	ControllerDialer    wire.Dialer  // for the controller listener
 	BrokerDialer        wire.Dialer  // for the inter-broker listener
 
@@ -52,25 +52,22 @@ type Options struct {
 	ShutdownTimeout      time.Duration // how long a controlled shutdown may take
 	LogDirFailureTimeout time.Duration // log.dir.failure.timeout.ms; 0: never
 
-	// Publish applies an image to the parts of the node, before readers see it. It
-	// runs on one goroutine, in the order of the log. delta is what led from the image
-	// published last to this one; nil when that is not known: everything is new at
-	// the first publication and after a snapshot.
+	// Publish applies an image to the node's components before Image returns it. It is called on one goroutine, in log
+	// order. delta is the change since the previous call, or nil on the first call and after a snapshot load.
 	Publish func(image *metadata.Image, delta *metadata.Delta) error
 	// FullDirectories returns the log directories that are down to the disk reserve. It is called for each heartbeat.
 	FullDirectories func() [][16]byte
-	// OnStanding hears what is wrong between this broker and its controller: that it is
-	// fenced, or that its heartbeats are refused (a broker that was unregistered stays so
-	// until it is started again); "" when all is well again. It must not block.
+	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
+	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
 	OnStanding func(trouble string)
 	Logger     *slog.Logger
 }
 
-// Broker is this node's part as a broker. Create it with New, then Start it once.
+// Broker manages this node's broker role in the cluster. Create it with New, then call Start once.
 type Broker struct {
 	opts       Options
-	channel    *channel // of the broker's own requests
-	forwarding *channel // of clients' requests: however many wait there, no heartbeat waits behind them
+	channel    *channel // for the broker's own requests
+	forwarding *channel // for client requests, so that they cannot delay heartbeats
 	observer   *observer
 	builder    *imageBuilder
 	life       *lifecycle
@@ -80,8 +77,8 @@ type Broker struct {
 
 	image     atomic.Pointer[metadata.Image]
 	published chan struct{} // closed at the first publication
-	shown     chan struct{} // closed once the image published last has this registration, unfenced
-	failed    chan error    // what ends the process, at most one
+	shown     chan struct{} // closed once a published image has this incarnation unfenced
+	failed    chan error    // holds the first fatal error
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
 }
@@ -109,8 +106,7 @@ func New(opts Options) *Broker {
 	return b
 }
 
-// Start begins to follow the metadata log and to register. It returns at once;
-// Ready says when clients may come.
+// Start begins fetching metadata and registering in the background. Use Ready to wait for completion.
 func (b *Broker) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
@@ -124,7 +120,7 @@ func (b *Broker) Start() {
 	b.running.Go(func() { b.inSync.run(ctx) })
 	b.running.Go(func() {
 		select {
-		case <-b.life.caughtUp: // before that there is no broker epoch to tell it under
+		case <-b.life.caughtUp: // assignments need a broker epoch
 			b.places.run(ctx)
 		case <-ctx.Done():
 		}
@@ -138,11 +134,11 @@ func (b *Broker) fail(err error) {
 	}
 }
 
-// Failed delivers the error after which the process must end.
+// Failed returns a channel that delivers a fatal error, after which the process must exit.
 func (b *Broker) Failed() <-chan error { return b.failed }
 
-// Ready waits until the broker is unfenced and has applied the image that says so:
-// it may be named to clients. The error says what it was waiting for.
+// Ready waits until the broker is unfenced and has applied the corresponding metadata. It fails on a registration
+// timeout, a fatal error, or when ctx is done.
 func (b *Broker) Ready(ctx context.Context) error {
 	register, cancel := context.WithTimeout(ctx, b.opts.RegistrationTimeout)
 	defer cancel()
@@ -158,7 +154,7 @@ func (b *Broker) Ready(ctx context.Context) error {
 		if b.Epoch() >= 0 {
 			break // registered; catching up includes log recovery, which has no time limit
 		}
-		reason := "no controller answered"
+		reason := "no controller responded"
 		if refused := b.life.refused.Load(); refused != nil {
 			reason = *refused
 		} else if b.observer.otherCluster.Load() {
@@ -184,8 +180,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	// The controller's answer may overtake the records: partitions are led anew from
-	// these, and a client that came before them would be told the old leader epochs.
+	// The heartbeat response may arrive before the unfencing records. Wait for them, or clients would see stale leader
+	// epochs.
 	select {
 	case <-b.shown:
 	case err := <-b.failed:
@@ -198,7 +194,7 @@ func (b *Broker) Ready(ctx context.Context) error {
 	return nil
 }
 
-// known is the newest image: the one published last, or, before the first, what has been read so far.
+// known returns the latest published image or, before the first publication, the metadata read so far.
 func (b *Broker) known() *metadata.Image {
 	if image := b.image.Load(); image.Offset() >= 0 {
 		return image
@@ -206,14 +202,14 @@ func (b *Broker) known() *metadata.Image {
 	return b.builder.followed.Load()
 }
 
-// registered says whether an image has the registration of this process.
+// registered reports whether image has this incarnation's registration.
 func (b *Broker) registered(image *metadata.Image) bool {
 	self, ok := image.Broker(b.opts.NodeID)
 	return ok && self.IncarnationID == b.opts.IncarnationID
 }
 
-// MetadataLag is how long ago the image was last known to hold all that the controllers have committed: up to half a
-// second while all is well, growing while no controller is reached or changes take long to apply.
+// MetadataLag returns the time since the image was last known to be current. It is normally at most 500 ms, and grows
+// if the controller is unreachable or applying is slow.
 func (b *Broker) MetadataLag() time.Duration { return time.Since(*b.observer.current.Load()) }
 
 // publish runs on the observer's goroutine.
@@ -235,16 +231,16 @@ func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 	return nil
 }
 
-// Image is the newest published metadata image; never nil.
+// Image returns the latest published metadata image, which is never nil.
 func (b *Broker) Image() *metadata.Image { return b.image.Load() }
 
-// Epoch is the broker epoch of this process's registration, -1 before it.
+// Epoch returns the broker epoch, or -1 before registration.
 func (b *Broker) Epoch() int64 { return b.life.epoch.Load() }
 
-// State is where the broker is in its life.
+// State returns the lifecycle state.
 func (b *Broker) State() State { return b.life.State() }
 
-// Refused says why the controller refuses this broker, "" if it does not.
+// Rejection returns why the controller rejects this broker's registration or heartbeats, or "".
 func (b *Broker) Refused() string {
 	if reason := b.life.refused.Load(); reason != nil {
 		return *reason
@@ -252,8 +248,7 @@ func (b *Broker) Refused() string {
 	return ""
 }
 
-// QuorumLeader is the leader of the metadata quorum as this broker knows it; id -1
-// when it knows none.
+// QuorumLeader returns the known leader (-1 if none) and epoch of the metadata quorum.
 func (b *Broker) QuorumLeader() (id, epoch int32) {
 	known := b.observer.leads.Load()
 	return known.id, known.epoch
@@ -265,14 +260,13 @@ func (b *Broker) ControllerKnown() (bool, <-chan struct{}) {
 	return addr != "", changed
 }
 
-// NextProducerID hands out a producer id, asking the controller for a block of
-// them when need be.
+// NextProducerID returns a new producer ID, allocating a block from the controller if needed.
 func (b *Broker) NextProducerID(ctx context.Context) (int64, error) { return b.producers.Next(ctx) }
 
-// TryProducerID is NextProducerID for whoever must not wait, and false when no id is at hand just now.
+// TryProducerID is the non-blocking form of NextProducerID. It returns false if no ID is available.
 func (b *Broker) TryProducerID() (int64, bool) { return b.producers.Try() }
 
-// WaitProducerID waits until producer ids are at hand.
+// WaitProducerID waits for a block allocation if no producer IDs are available.
 func (b *Broker) WaitProducerID(ctx context.Context) error { return b.producers.Wait(ctx) }
 
 // Controller sends a request of this broker to the active controller.
@@ -280,21 +274,20 @@ func (b *Broker) Controller(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	return b.channel.Do(ctx, req)
 }
 
-// ReportPlace tells the controller in which directory a replica of this broker is;
-// metadata.DirLost says that its log cannot be used. It does not block.
+// ReportDirectory queues a replica's directory assignment for the controller, without blocking. kafka.DirLost marks its
+// log as unusable.
 func (b *Broker) ReportPlace(topic kafka.UUID, partition int32, dir kafka.UUID) {
 	b.places.add(kafka.TopicIDPartition{TopicID: topic, Partition: partition}, dir)
 }
 
-// SetOfflineDirs reports the log directories that have failed since start.
-// When the controller has not taken note of them in time the broker fails: it would go on naming leaders here whose
-// records nobody can read.
+// SetOfflineDirs reports all log directories that have failed since startup. The broker fails if the controller does
+// not acknowledge them within LogDirFailureTimeout, since their partitions would otherwise keep an unusable leader.
 func (b *Broker) SetOfflineDirs(dirs [][16]byte) {
 	b.life.setOffline(dirs)
 	if timeout := b.opts.LogDirFailureTimeout; timeout > 0 {
 		time.AfterFunc(timeout, func() {
 			if int(b.life.noted.Load()) < len(dirs) {
-				b.fail(fmt.Errorf("the controller has not taken note within %s (log.dir.failure.timeout.ms) that log directories have failed", timeout))
+				b.fail(fmt.Errorf("the controller did not acknowledge the failed log directories within %s (log.dir.failure.timeout.ms)", timeout))
 			}
 		})
 	}
@@ -303,17 +296,15 @@ func (b *Broker) SetOfflineDirs(dirs [][16]byte) {
 // SetCordonedDirs reports the log directories that take no new replicas.
 func (b *Broker) SetCordonedDirs(dirs [][16]byte) { b.life.setCordoned(dirs) }
 
-// shutdownPatience is how long a broker that stops waits for any controller at all: about an election's time. The other
-// nodes may be stopping too.
+// shutdownControllerTimeout is how long a controlled shutdown waits without any controller response. It allows for one
+// election, but is short because the whole cluster may be stopping.
 const shutdownPatience = 2 * time.Second
 
-// ErrShutdownTimeout says that the controller did not release the broker in time:
-// some leaderships could not be moved, or no controller answered.
+// ErrShutdownTimeout means that the controller did not approve a controlled shutdown within ShutdownTimeout.
 var ErrShutdownTimeout = errors.New("controlled shutdown did not finish in time")
 
-// ControlledShutdown asks the controller to move leaderships away, and waits until
-// it lets the broker go. Afterwards, or after ErrShutdownTimeout, call Stop. Where no controller answers for
-// shutdownPatience there is nobody to wait for: ErrNoController.
+// ControlledShutdown requests that leaderships be moved away and waits for the controller's approval. It fails with
+// ErrShutdownTimeout, or ErrNoController if no controller responds for two seconds. Call Stop afterwards in any case.
 func (b *Broker) ControlledShutdown(ctx context.Context) error {
 	if b.Epoch() < 0 {
 		return nil // never registered: nothing to hand over

@@ -15,21 +15,19 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// Controller is an address at which a controller may answer.
+// Controller is a configured controller address.
 type Controller struct {
 	ID   int32 // -1 when only the address is known (bootstrap servers)
 	Addr string
 }
 
-// channelRetry is how long the channel waits, unless another leader becomes known,
-// before it tries the active controller again.
+// channelRetry is the delay between attempts, cut short if the leader changes.
 const channelRetry = 20 * time.Millisecond
 
-// ErrNoController is returned when no active controller took a request in time.
-var ErrNoController = errors.New("no active controller answered in time")
+// ErrNoController means that no active controller responded in time.
+var ErrNoController = errors.New("timed out waiting for an active controller")
 
-// connectTimeout bounds one attempt to connect, so that an address where nothing answers is given up for
-// another. Kafka's default of socket.connection.setup.timeout.ms.
+// connectTimeout limits one connection attempt. It is the default of socket.connection.setup.timeout.ms.
 const connectTimeout = 10 * time.Second
 
 // channel carries requests to the active controller: it finds it, keeps one
@@ -43,7 +41,7 @@ type channel struct {
 
 	life    context.Context // ends when the channel is closed
 	end     context.CancelFunc
-	dialing chan struct{} // holds a token while somebody connects; the others wait for that connection
+	dialing chan struct{} // semaphore that allows one dial at a time
 
 	mu   sync.Mutex // guards the fields below; never held over IO
 	conn *wire.Conn
@@ -56,8 +54,8 @@ func newChannel(nodeID int32, dialer wire.Dialer, target func() (string, <-chan 
 	return c
 }
 
-// Do sends req until a controller that is active has answered it, ctx ends, or the channel is closed.
-// The answer may carry any error code but NOT_CONTROLLER.
+// Do retries req until the active controller responds, ctx is done or the channel is closed. The response may have any
+// error code except NOT_CONTROLLER.
 func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	var last error
 	for {
@@ -110,8 +108,8 @@ func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 	}
 	resp, err := conn.Request(ctx, req)
 	if err != nil {
-		// A client that has gone away takes nothing from the others: their requests are under way on the same
-		// connection, and would be sent, and done, twice. One that ran out of time shows that it is dead.
+		// Keep the shared connection if only this caller canceled: closing it would make other in-flight requests
+		// execute twice. A timeout does indicate a dead connection.
 		if !errors.Is(err, context.Canceled) {
 			c.drop(conn)
 		}
@@ -124,7 +122,7 @@ func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 	return resp, nil
 }
 
-// connection returns the connection to the active controller, and makes it when there is none.
+// connection returns the connection to the active controller, dialing if needed.
 func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 	select {
 	case c.dialing <- struct{}{}:
@@ -156,7 +154,7 @@ func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 	return conn, nil
 }
 
-// present is the connection to addr, nil if there is none; one to another address is closed.
+// cached returns the existing connection to addr, or nil. It closes a connection to another address.
 func (c *channel) present(addr string) *wire.Conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,8 +184,7 @@ func (c *channel) close() {
 	}
 }
 
-// topLevelError reads the error of the answers that a controller gives a broker;
-// 0 for answers that have none at the top.
+// topLevelError returns a controller response's top-level error code, or 0 if it has none.
 func topLevelError(resp kmsg.Response) int16 {
 	switch resp := resp.(type) {
 	case *kmsg.BrokerRegistrationResponse:

@@ -1,13 +1,12 @@
-// Package broker is a broker's life: it registers with the active controller,
-// heartbeats, follows the metadata log as an observer, publishes what it reads
-// there to the parts of the node, forwards administrative requests, and stops
-// in an orderly way.
+// Package broker implements a broker's side of the cluster protocols: registration, heartbeats, controlled shutdown,
+// metadata fetching, request forwarding, and the clients for replica fetching and transactions. Start with
+// [Broker.Start] and [Broker.Ready].
 //
-// A node that is broker and controller at once runs this very code over its own
-// controller listener: the broker acts only on what it reads in the metadata log,
-// never on what a controller in the same process happens to know.
+// A broker acts only on committed metadata that it has fetched, even if the controller runs in the same process. It
+// keeps the image only in memory and reloads it from the latest snapshot at startup (KIP-630). No image is published
+// until it includes this incarnation's registration.
 //
-// The metadata image is held in memory only. At start the broker asks for the
-// newest snapshot and the log behind it (KIP-630), so it keeps no copy that could
-// disagree with the quorum's.
+// The observer, the lifecycle and each request queue have their own goroutine. Images are published in log order on the
+// observer's. Mutexes are never nested or held during a request; a dialing semaphore is acquired before its owner's
+// mutex.
 package broker

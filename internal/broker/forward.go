@@ -19,14 +19,12 @@ type Forwarded struct {
 	ClientAddress net.IP
 }
 
-// ErrVersionUnknownToController says that the controller does not speak the
-// version of the forwarded request: the client must learn the versions anew, so
-// its connection is to be closed.
+// ErrVersionUnknownToController means that the controller does not support a forwarded request's version. The client's
+// connection should be closed so that it renegotiates versions.
 var ErrVersionUnknownToController = errors.New("the controller does not know this version of the request")
 
-// Forward hands a request to the active controller and returns the frame of its
-// answer, response header included. It looks for the controller again until ctx
-// ends, which is reported as ErrNoController.
+// Forward sends a request to the active controller in an Envelope and returns the response frame, including its header.
+// It retries until ctx is done and then returns ErrNoController.
 func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	req := kmsg.NewPtrEnvelopeRequest()
 	req.RequestData = f.Request

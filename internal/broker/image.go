@@ -12,23 +12,19 @@ import (
 // never compresses them.
 const snapshotLimit = 1 << 30
 
-// imageBuilder turns batches of the metadata log into images. Several batches that
-// arrive together become one publication; nothing is published in the middle of a
-// metadata transaction.
+// imageBuilder replays metadata batches into images. It publishes once per fetch, and never within a metadata
+// transaction.
 //
-// The first publication waits until the image has all that was committed when it
-// could be made: a snapshot, or the first piece of a long log, does not know the
-// topics that came later, and their partitions on disk would be taken for strays.
-// It also waits until the image has this process's own registration. What is older
-// names this broker as the leader of epochs in which an earlier process led: to lead
-// in them again, with a log that may have lost its end, would put other records at
-// offsets of the same epoch, which no follower could tell apart.
+// The first publication has two conditions. The image must have reached the high watermark, or the logs of newer topics
+// would be treated as strays. It must also include this incarnation's registration. Otherwise the broker could resume
+// an old leader epoch with a log that lost its tail, and write different records at the same offsets and epoch, which
+// followers cannot detect.
 type imageBuilder struct {
 	image   *metadata.Image
-	open    *metadata.Delta // what a metadata transaction holds back, nil outside of one
+	open    *metadata.Delta // changes withheld by an open metadata transaction, or nil
 	begun   bool            // the first publication was made
 	publish func(image *metadata.Image, delta *metadata.Delta) error
-	// registered says whether an image has this process's registration.
+	// registered reports whether an image has this incarnation's registration.
 	registered func(*metadata.Image) bool
 	// followed is the newest image while nothing is published yet.
 	followed atomic.Pointer[metadata.Image]
@@ -40,9 +36,8 @@ func newImageBuilder(registered func(*metadata.Image) bool, publish func(*metada
 	return b
 }
 
-// apply replays committed batches and publishes the image they lead to. A record
-// that does not fit is fatal: the image would differ from the controller's.
-// highWatermark is what the leader said it is.
+// apply replays committed batches and publishes the result. A replay error is fatal, because the image would diverge
+// from the controller's. highWatermark is the leader's.
 func (b *imageBuilder) apply(batches []record.Batch, highWatermark int64) error {
 	if len(batches) == 0 {
 		return b.begin(highWatermark)
@@ -53,14 +48,14 @@ func (b *imageBuilder) apply(batches []record.Batch, highWatermark int64) error 
 	}
 	for _, batch := range batches {
 		if batch.IsControl() {
-			continue // leaders and voters are the quorum's business; the offset still counts
+			continue // control batches only advance the offset
 		}
 		if err := replay(delta, batch); err != nil {
 			return err
 		}
 	}
 	if delta.InTransaction() {
-		b.open = delta // what came before its beginning waits with it
+		b.open = delta // also withholds the preceding changes
 		return nil
 	}
 	last := batches[len(batches)-1]
@@ -76,8 +71,7 @@ func (b *imageBuilder) begin(highWatermark int64) error {
 	if b.begun || b.image.Offset() < 0 || b.image.Offset()+1 < highWatermark {
 		return nil
 	}
-	// An image without metadata.version is one from before the quorum's first
-	// records: nothing may be shown of it yet.
+	// Without metadata.version, the cluster has not been bootstrapped yet.
 	if b.image.MetadataVersion() == 0 {
 		return nil
 	}
@@ -105,8 +99,7 @@ func replay(delta *metadata.Delta, batch record.Batch) error {
 	return nil
 }
 
-// restore replaces the image by that of a snapshot file: a header, data batches, a
-// footer. A file that lacks either, or whose checksums are wrong, is not adopted.
+// restore replaces the image with a snapshot. It fails if the header or footer is missing or a CRC is wrong.
 func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) error {
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	header, footer := false, false
@@ -142,7 +135,7 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 		}
 	}
 	if !header || !footer {
-		return fmt.Errorf("metadata snapshot %d-%d is not whole: header %t, footer %t", endOffset, epoch, header, footer)
+		return fmt.Errorf("metadata snapshot %d-%d is incomplete: header %t, footer %t", endOffset, epoch, header, footer)
 	}
 	b.open, b.image = nil, delta.Apply(endOffset-1, epoch)
 	if !b.begun {

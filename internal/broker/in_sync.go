@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// inSyncChanges asks the controller for changes of in-sync sets: AlterPartition (KIP-497, KIP-903). What comes in while
-// a request is in flight goes together in the next.
+// isrChanges sends AlterPartition requests (KIP-497, KIP-903). Changes that arrive while one is in flight are batched
+// into the next.
 type inSyncChanges struct {
 	do    func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	id    int32
@@ -32,13 +32,14 @@ func newInSyncChanges(id int32) *inSyncChanges {
 	return &inSyncChanges{id: id, pending: map[kafka.TopicIDPartition]inSyncChange{}, wake: make(chan struct{}, 1)}
 }
 
-// AlterPartition asks for a change and returns at once; done is called with the answer. It is what replica.Options wants.
+// AlterPartition queues an ISR change and later calls done with the result. It implements
+// replica.Options.AlterPartition.
 func (b *Broker) AlterPartition(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
 	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, inSyncChange{change, done})
 }
 
-// add keeps the newest wish for a partition: there is one in flight at a time, so an older one was given up. Its retry may
-// come later all the same.
+// add queues a change unless one with a newer partition epoch is queued, as can happen when an obsolete change is
+// retried.
 func (c *inSyncChanges) add(place kafka.TopicIDPartition, change inSyncChange) {
 	c.mu.Lock()
 	if queued, ok := c.pending[place]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
@@ -51,10 +52,10 @@ func (c *inSyncChanges) add(place kafka.TopicIDPartition, change inSyncChange) {
 	}
 }
 
-// maxInSyncChanges is how many changes one request asks for: the controller bounds what it decodes.
+// maxISRChanges keeps a request within the controller's decoding limits.
 const maxInSyncChanges = 1000
 
-// take is what the next request asks for; the rest goes in those after it.
+// take dequeues the changes for the next request.
 func (c *inSyncChanges) take() map[kafka.TopicIDPartition]inSyncChange {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -82,10 +83,10 @@ func (c *inSyncChanges) run(ctx context.Context) {
 	}
 }
 
-// inSyncTimeout bounds one request: a change that was not answered is asked for again, as things stand by then.
+// alterPartitionTimeout limits one request. Its changes are then retried if still current.
 const inSyncTimeout = 10 * time.Second
 
-// send asks for one batch and passes the answers on; of what is not in the answer nothing is known.
+// send sends one batch and completes its changes. Those missing from the response are retriable.
 func (c *inSyncChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]inSyncChange) {
 	limited, cancel := context.WithTimeout(ctx, inSyncTimeout)
 	defer cancel()
@@ -124,7 +125,7 @@ func (c *inSyncChanges) request(batch map[kafka.TopicIDPartition]inSyncChange) *
 			member := kmsg.NewAlterPartitionRequestTopicPartitionNewEpochISR()
 			member.BrokerID, member.BrokerEpoch = m.ID, m.BrokerEpoch
 			p.NewEpochISR = append(p.NewEpochISR, member)
-			p.NewISR = append(p.NewISR, m.ID) // of a controller that does not know the epochs yet
+			p.NewISR = append(p.NewISR, m.ID) // for versions before 3
 		}
 		topics[place.TopicID] = append(topics[place.TopicID], p)
 	}

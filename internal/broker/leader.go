@@ -20,24 +20,23 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// FollowOptions say how this broker fetches from leaders: the settings replica.fetch.*.
+// FollowOptions holds the replica.fetch.* settings.
 type FollowOptions struct {
-	Listener         string // by which brokers reach each other
+	Listener         string // inter-broker listener name
 	MaxWait          time.Duration
 	MinBytes         int32
 	MaxBytes         int32 // per partition
 	ResponseMaxBytes int32
-	SocketTimeout    time.Duration // replica.socket.timeout.ms, beside MaxWait
+	SocketTimeout    time.Duration // replica.socket.timeout.ms, added to MaxWait
 	ReceiveBuffer    int           // replica.socket.receive.buffer.bytes; 0: sized by the kernel
 }
 
-// Leader makes an endpoint of another broker, as replica.Options.Leader wants it.
+// Leader returns an endpoint for fetching from broker id, for use in replica.Options.Leader.
 func (b *Broker) Leader(id int32, o FollowOptions) replica.Leader {
 	return &leaderEndpoint{broker: b, id: id, o: o}
 }
 
-// leaderEndpoint copies partitions from another broker over one connection, with a fetch session (KIP-227): what has not
-// changed since the last request is not said again.
+// leaderEndpoint fetches from a remote leader over one connection, using an incremental fetch session (KIP-227).
 type leaderEndpoint struct {
 	broker *Broker
 	id     int32
@@ -47,10 +46,10 @@ type leaderEndpoint struct {
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
 	told    map[kafka.TopicIDPartition]replica.FollowQuery
-	room    []byte // holds the records of the last fetch, and then those of the next
+	room    []byte // response buffer, reused across fetches
 }
 
-var errLeaderUnknown = errors.New("it is not registered, or has no listener for brokers")
+var errLeaderUnknown = errors.New("broker is unregistered, fenced or has no inter-broker listener")
 
 func (l *leaderEndpoint) connect(ctx context.Context) error {
 	if l.conn != nil {
@@ -94,11 +93,11 @@ func (l *leaderEndpoint) Close() {
 	l.beginAnew()
 }
 
-// beginAnew makes the next request one for a new session. It names the old one, if the leader may still keep that, which
-// ends it: it would take a place from others until it is old.
+// resetSession makes the next request a full fetch. It keeps the session ID so that the leader frees the old cache
+// slot.
 func (l *leaderEndpoint) beginAnew() { l.epoch, l.told = 0, nil }
 
-// forgetSession is beginAnew where the leader has no session of ours.
+// forgetSession is like resetSession, for when the leader no longer has the session.
 func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.told = 0, 0, nil }
 
 func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, room *[]byte) (kmsg.Response, error) {
@@ -109,13 +108,13 @@ func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait tim
 	defer cancel()
 	resp, err := l.conn.RequestInto(limited, req, room)
 	if err != nil {
-		l.Close() // an answer that is not waited for would hold up the next
+		l.Close() // the abandoned response would block the next request
 		return nil, err
 	}
 	return resp, nil
 }
 
-// Fetch is replica.Leader's.
+// Fetch implements replica.Leader.
 func (l *leaderEndpoint) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]replica.Followed, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
@@ -131,21 +130,21 @@ func (l *leaderEndpoint) Fetch(ctx context.Context, asked []replica.FollowQuery)
 	return l.take(answer)
 }
 
-// take is what an answer says, of the session too.
+// handleResponse updates the session state and converts the partition results.
 func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, error) {
 	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
 		l.beginAnew()
 		switch {
 		case errors.Is(err, kerr.FetchSessionIDNotFound):
 			l.forgetSession()
-			return nil, nil // the next request begins a new one
+			return nil, nil // the next request creates a session
 		case errors.Is(err, kerr.InvalidFetchSessionEpoch), errors.Is(err, kerr.FetchSessionTopicIDError):
 			return nil, nil
 		}
 		return nil, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
 	if l.session = answer.SessionID; l.session == 0 {
-		l.forgetSession() // the leader keeps none for us
+		l.forgetSession() // the leader did not create a session
 	}
 	var out []replica.Followed
 	for i := range answer.Topics {
@@ -163,7 +162,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 	return out, nil
 }
 
-// fetchRequest is the next request: all of asked where there is no session, else what has changed.
+// fetchRequest builds a full fetch if there is no session, and otherwise an incremental one.
 func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.ReplicaState.ID, req.ReplicaState.Epoch = l.broker.opts.NodeID, l.broker.opts.NodeID, l.broker.Epoch()
@@ -213,7 +212,7 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	return req
 }
 
-// Offset is replica.Leader's.
+// Offset implements replica.Leader.
 func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -229,17 +228,17 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	}
 	answer := resp.(*kmsg.ListOffsetsResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", core.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: ListOffsets response does not have exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.Offset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
-// EndOffset is replica.Leader's.
+// EndOffset implements replica.Leader.
 func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	if epoch < 0 {
-		return unknown, nil // nobody knows where that ends; some brokers would answer nonsense to -2
+		return unknown, nil // undefined epoch; some brokers mishandle -2
 	}
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = l.broker.opts.NodeID
@@ -254,18 +253,18 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	}
 	answer := resp.(*kmsg.OffsetForLeaderEpochResponse)
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", core.ErrLeaderFailed)
+		return unknown, fmt.Errorf("%w: OffsetForLeaderEpoch response does not have exactly one partition", core.ErrLeaderFailed)
 	}
 	one := &answer.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
-// known is an offset and an epoch of an answer, in which every negative number is unknown.
+// known normalizes a negative offset or epoch to -1.
 func known(offset int64, epoch int32) core.OffsetAndEpoch {
 	return core.OffsetAndEpoch{Offset: max(offset, core.NoOffset), Epoch: max(epoch, core.NoEpoch)}
 }
 
-// followError is what a leader's code for a partition means to its follower.
+// followError maps a partition's error code to an error of package core.
 func followError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	switch {

@@ -12,23 +12,22 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// AdminClientID is the client id whose writes to internal topics are let through, as Kafka does for its own tools.
+// AdminClientID is the client ID that may produce to internal topics, as in Kafka.
 const AdminClientID = "__admin_client"
 
 const (
-	ledgerInterval = time.Second     // between two writes; what a kill can take
+	ledgerInterval = time.Second     // between writes; a crash loses the unwritten events
 	ledgerTimeout  = 5 * time.Second // for one write
-	ledgerFarewell = 3 * time.Second // for the last, which holds a stop up
-	ledgerBatch    = 64              // events in one write: below max.message.bytes whatever they hold
-	// ledgerTopicAfter is how long a broker runs before it asks for the topic, if no reader has. A cluster that lives
-	// for one test run never has it.
+	ledgerFarewell = 3 * time.Second // for the last write, which delays shutdown
+	ledgerBatch    = 64              // events per write; always fits max.message.bytes
+	// ledgerTopicAfter is the uptime after which a broker creates the event topic if no reader has, so that short-lived
+	// test clusters never get it.
 	ledgerTopicAfter = time.Hour
 )
 
-// RetainLedger copies the events of l to the ledger's topic until ctx ends, and then once more. It writes as a producer
-// does, over the listener by which brokers reach each other. While the topic is missing or cannot be written, events
-// wait in their rings; a write that is repeated may store them twice, which readers see by their ids. createTopic asks
-// for the topic and does not wait.
+// RetainLedger produces l's events to the event topic over the inter-broker listener, with a final flush when ctx is
+// done. Events stay in memory while the topic is unavailable. Retries may write duplicates, which readers detect by ID.
+// createTopic must not block.
 func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener string, createTopic func()) {
 	leaders := newPeers(b, listener, AdminClientID)
 	defer leaders.close()
@@ -47,7 +46,7 @@ func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener st
 				return
 			}
 			if err := produceEvents(ctx, leaders, partition.Leader, topic.ID, page.Events); err != nil {
-				b.opts.Logger.Debug("events stay in memory for now", "topic", ledger.Topic, "cause", err)
+				b.opts.Logger.Debug("failed to write events; keeping them in memory", "topic", ledger.Topic, "cause", err)
 				return
 			}
 			last = page.Last

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// State is where a broker is in its life, with Kafka's numbers.
+// State is a broker's lifecycle state, with Kafka's numeric values.
 type State int32
 
 // The states of KIP-631. A node is ready for clients in StateRunning.
@@ -54,8 +54,7 @@ const (
 	registerInterval = 50 * time.Millisecond // between attempts to register, at first
 )
 
-// lifecycle owns registration and heartbeats. One request is in flight at a time;
-// a wish that arrives meanwhile makes the next one immediate.
+// lifecycle runs registration and heartbeats, one request at a time. A state change triggers an immediate heartbeat.
 type lifecycle struct {
 	opts    *Options
 	do      func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
@@ -66,18 +65,18 @@ type lifecycle struct {
 	state    atomic.Int32
 	epoch    atomic.Int64
 	wake     chan struct{}
-	caughtUp chan struct{} // closed once the controller said so
-	unfenced chan struct{} // closed at the first answer that is not fenced
+	caughtUp chan struct{} // closed by the first response with IsCaughtUp
+	unfenced chan struct{} // closed by the first unfenced response
 	released chan struct{} // closed when the controller lets a shutdown proceed
 	ready    atomic.Bool
 	stop     atomic.Bool
 	offline  atomic.Pointer[[][16]byte]
-	noted    atomic.Int32 // how many offline directories the controller has taken note of
+	noted    atomic.Int32 // number of offline directories acknowledged
 	cordoned atomic.Pointer[[][16]byte]
 	fenced   atomic.Bool
-	answered atomic.Int64           // when a controller answered last, in nanoseconds of Unix time
-	refused  atomic.Pointer[string] // why the controller refuses this broker
-	trouble  string                 // what OnStanding was told last; the loop's
+	answered atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
+	refused  atomic.Pointer[string] // why the controller rejects this broker, or nil
+	trouble  string                 // last value passed to OnHealthChange; owned by run
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -94,7 +93,7 @@ func (l *lifecycle) State() State { return State(l.state.Load()) }
 
 func (l *lifecycle) setState(s State) {
 	if old := State(l.state.Swap(int32(s))); old != s {
-		l.logger.Info("broker state", "from", old.String(), "to", s.String())
+		l.logger.Info("broker state changed", "from", old.String(), "to", s.String())
 	}
 }
 
@@ -105,11 +104,10 @@ func (l *lifecycle) nudge() {
 	}
 }
 
-// setReady says that the image is applied and logs are recovered: the broker
-// wants to be unfenced.
+// setReady requests unfencing, once the metadata is applied and the logs are recovered.
 func (l *lifecycle) setReady() { l.ready.Store(true); l.nudge() }
 
-// beginShutdown asks the controller to move leaderships away.
+// beginShutdown requests a controlled shutdown.
 func (l *lifecycle) beginShutdown() {
 	l.setState(StatePendingControlledShutdown)
 	l.stop.Store(true)
@@ -171,7 +169,7 @@ func (l *lifecycle) register(ctx context.Context) bool {
 			if answer.ErrorCode == 0 {
 				l.epoch.Store(answer.BrokerEpoch)
 				l.refused.Store(nil)
-				l.logger.Info("registered with the controller", "broker", l.opts.NodeID, "broker_epoch", answer.BrokerEpoch)
+				l.logger.Info("registered with the controller", "broker", l.opts.NodeID, "brokerEpoch", answer.BrokerEpoch)
 				return true
 			}
 			err = kerr.ErrorForCode(answer.ErrorCode)
@@ -185,7 +183,7 @@ func (l *lifecycle) register(ctx context.Context) bool {
 		if reason := err.Error(); reason != last {
 			last = reason
 			l.refused.Store(&reason)
-			l.logger.Warn("registration refused, trying again", "broker", l.opts.NodeID, "cause", reason)
+			l.logger.Warn("broker registration rejected; retrying", "broker", l.opts.NodeID, "cause", reason)
 		}
 		select {
 		case <-ctx.Done():
@@ -195,8 +193,7 @@ func (l *lifecycle) register(ctx context.Context) bool {
 	}
 }
 
-// unserved names the features that the cluster has finalized at levels which this broker does not serve, as far as its
-// image tells.
+// unsupportedFeatures lists the finalized feature levels that this broker does not support.
 func (l *lifecycle) unserved() []string {
 	var all []string
 	for name, level := range l.image().Features().All() {
@@ -208,7 +205,7 @@ func (l *lifecycle) unserved() []string {
 	return all
 }
 
-// heartbeat sends one request and says how long to wait for the next.
+// heartbeat sends one heartbeat and returns the delay before the next.
 func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done bool) {
 	interval := l.opts.HeartbeatInterval
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
@@ -221,7 +218,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		req.OfflineLogDirs = *offline
 	}
 	if cordoned := l.cordoned.Load(); cordoned != nil {
-		req.CordonedLogDirs = append([][16]byte{}, *cordoned...) // null would say nothing of them
+		req.CordonedLogDirs = append([][16]byte{}, *cordoned...) // non-nil, because null means "no change"
 	}
 	var full [][16]byte
 	if l.opts.FullDirectories != nil {
@@ -239,9 +236,9 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
 		reason := err.Error()
 		if old := l.refused.Swap(&reason); old == nil || *old != reason {
-			l.logger.Error("the controller refuses this broker's heartbeats", "broker", l.opts.NodeID, "broker_epoch", req.BrokerEpoch, "cause", reason)
+			l.logger.Error("broker heartbeat rejected", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "cause", reason)
 		}
-		l.stands("the controller refuses this broker's heartbeats: " + reason)
+		l.stands("the controller rejects this broker's heartbeats: " + reason)
 		return interval, false
 	}
 	if offline != nil {
@@ -249,7 +246,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.refused.Store(nil)
 	if was := l.fenced.Swap(answer.IsFenced); was != answer.IsFenced {
-		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "broker_epoch", req.BrokerEpoch, "fenced", answer.IsFenced)
+		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "fenced", answer.IsFenced)
 	}
 	if answer.IsCaughtUp {
 		closeOnce(l.caughtUp)
@@ -258,7 +255,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		closeOnce(l.unfenced)
 	}
 	if answer.IsFenced && l.State() == StateRunning {
-		l.stands("is fenced: the controller had not heard of this broker in time")
+		l.stands("is fenced: its session with the controller expired")
 	} else if len(full) > 0 && l.image().Brokers().Len() > 1 {
 		// A single broker stays ready: clients have nowhere else to read or to delete data.
 		l.stands("has a log directory that is down to log.dir.reserve.bytes; free disk space")
@@ -277,7 +274,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	return interval, false
 }
 
-// stands tells how the broker stands with its controller, when that has changed.
+// setHealth calls OnHealthChange if the problem has changed.
 func (l *lifecycle) stands(trouble string) {
 	if trouble != l.trouble {
 		l.trouble = trouble
@@ -287,7 +284,7 @@ func (l *lifecycle) stands(trouble string) {
 	}
 }
 
-// closeOnce closes a channel that only the lifecycle's goroutine closes.
+// closeOnce closes c if it is open. Only one goroutine may call it for a given channel.
 func closeOnce(c chan struct{}) {
 	select {
 	case <-c:

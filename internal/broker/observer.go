@@ -37,9 +37,9 @@ type observer struct {
 	logger  *slog.Logger
 
 	state *observerState
-	addrs map[int32]string            // where each controller was last said to be
-	leads atomic.Pointer[knownLeader] // what the controller channel reads
-	// current is when the image was last known to hold all that is committed; at first, when the observer was made.
+	addrs map[int32]string            // last known address of each controller
+	leads atomic.Pointer[knownLeader] // read by the controller channels
+	// current is when the image was last known to be caught up; initially the creation time.
 	current      atomic.Pointer[time.Time]
 	asking       string // address of conn, or of the last attempt to connect
 	conn         *wire.Conn
@@ -47,11 +47,11 @@ type observer struct {
 	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
 }
 
-// knownLeader is what the controller channel needs to know of the leader.
+// knownLeader is an immutable record of the quorum leader and its address.
 type knownLeader struct {
 	leader
 	addr       string
-	superseded chan struct{} // closed when something else is known
+	superseded chan struct{} // closed when a newer knownLeader is published
 }
 
 func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore func([]byte, int64, int32) error) *observer {
@@ -67,8 +67,7 @@ func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore
 	return o
 }
 
-// leaderAddr is where the active controller listens, "" while nobody said so, and a
-// channel that is closed when that has changed.
+// leaderAddr returns the active controller's address ("" if unknown) and a channel that is closed when it changes.
 func (o *observer) leaderAddr() (addr string, changed <-chan struct{}) {
 	known := o.leads.Load()
 	return known.addr, known.superseded
@@ -93,7 +92,7 @@ func (o *observer) run(ctx context.Context) error {
 		}
 		if reason := err.Error(); reason != last {
 			last = reason
-			o.logger.Debug("metadata fetch failed, asking again", "cause", reason)
+			o.logger.Debug("metadata fetch failed; retrying", "cause", reason)
 		}
 		select {
 		case <-ctx.Done():
@@ -120,7 +119,7 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 		if o.conn != nil && !known {
 			o.disconnect()
 		}
-		// In turn, because each attempt at an unreachable controller costs a timeout out of the broker's session.
+		// Use round-robin, because each attempt at an unreachable controller uses up part of the broker's session.
 		for range o.opts.Controllers {
 			o.turn = (o.turn + 1) % len(o.opts.Controllers)
 			if addr = o.opts.Controllers[o.turn].Addr; addr != o.asking {
@@ -182,7 +181,7 @@ func (o *observer) fetch(ctx context.Context) error {
 		return fmt.Errorf("fetching the metadata log: %w", err)
 	}
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return errors.New("fetching the metadata log: the answer does not hold exactly one partition")
+		return errors.New("fetching the metadata log: response does not have exactly one partition")
 	}
 	partition := &answer.Topics[0].Partitions[0]
 	for _, e := range answer.Brokers {
@@ -242,21 +241,21 @@ func (o *observer) publishLeader() {
 	}
 	o.leads.Store(next)
 	close(old.superseded)
-	o.logger.Info("quorum leader", "leader", next.id, "quorum_epoch", next.epoch, "address", next.addr)
+	o.logger.Info("quorum leader changed", "leader", next.id, "quorumEpoch", next.epoch, "address", next.addr)
 }
 
 func (o *observer) partitionError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	switch {
 	case errors.Is(err, kerr.InvalidRequest):
-		return fatalf("the controller calls the fetch invalid: %v", err)
+		return fatalf("the controller rejected the fetch as invalid: %v", err)
 	case errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.NotLeaderForPartition):
 		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.asking {
-			return nil // the answer named another as the leader: ask it at once
+			return nil // redirected to the leader; retry without backoff
 		}
 		o.disconnect()
 		if errors.Is(err, kerr.NotLeaderForPartition) {
-			o.leaderLost() // the one that was asked is not it, and does not say who is: any controller may know
+			o.leaderLost() // no leader hint; try the other controllers
 		}
 	case errors.Is(err, kerr.UnknownLeaderEpoch):
 		return errStaleAnswer
@@ -287,9 +286,8 @@ func (o *observer) fetchRequest() *kmsg.FetchRequest {
 	return req
 }
 
-// download fetches a whole snapshot and restarts the log behind it. It is given
-// up, and the next fetch decides anew, when the leader changes or the answer is
-// not the piece that was asked for.
+// download fetches a snapshot and resumes the log at its end. It aborts if the leader changes or a chunk does not match
+// the request.
 func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) error {
 	var snapshot []byte
 	started := o.state.leader.epoch
@@ -315,7 +313,7 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 			return fmt.Errorf("fetching a metadata snapshot: %w", err)
 		}
 		if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-			return errors.New("fetching a metadata snapshot: the answer does not hold exactly one partition")
+			return errors.New("fetching a metadata snapshot: response does not have exactly one partition")
 		}
 		piece := &answer.Topics[0].Partitions[0]
 		if err := o.learn(piece.CurrentLeader.LeaderID, piece.CurrentLeader.LeaderEpoch); err != nil {
@@ -326,7 +324,7 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 		}
 		if piece.SnapshotID.EndOffset != endOffset || piece.SnapshotID.Epoch != epoch || piece.Position != int64(len(snapshot)) ||
 			len(piece.Bytes) == 0 || o.state.leader.epoch != started {
-			return errors.New("fetching a metadata snapshot: not the piece that was asked for, starting over")
+			return errors.New("fetching a metadata snapshot: unexpected chunk; restarting")
 		}
 		snapshot = append(snapshot, piece.Bytes...)
 		if int64(len(snapshot)) >= piece.Size {
@@ -336,6 +334,6 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 	if err := o.restore(snapshot, endOffset, epoch); err != nil {
 		return err
 	}
-	o.logger.Info("metadata image restored from a snapshot", "end_offset", endOffset, "epoch", epoch, "bytes", len(snapshot))
+	o.logger.Info("metadata image restored from a snapshot", "endOffset", endOffset, "epoch", epoch, "bytes", len(snapshot))
 	return o.state.restart(endOffset, epoch)
 }

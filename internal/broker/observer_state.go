@@ -8,8 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// leader is what an observer knows of the quorum's leader: the epoch always, the
-// id when somebody named it (noLeader otherwise).
+// leader is the quorum's epoch and its leader ID, or noLeader if unknown.
 type leader struct {
 	id    int32
 	epoch int32
@@ -23,17 +22,14 @@ type position struct {
 	lastEpoch int32
 }
 
-// observerState is the pure part of following the metadata log (KIP-595 as seen
-// by an observer): what was fetched, what of it is below the high watermark and
-// may be applied, and who leads. It knows no network and no clock.
+// observerState is the pure state machine of a KRaft observer (KIP-595): log end, high watermark and leader.
 //
-// Batches above the high watermark wait in pending. A Stele quorum shows only
-// committed batches, so there pending stays empty; Apache Kafka's controllers
-// show uncommitted ones, and may take them back.
+// Batches above the high watermark wait in pending. Only Apache Kafka controllers serve such batches, and they may
+// later truncate them.
 type observerState struct {
 	leader        leader
-	highWatermark int64 // -1 until a leader told it
-	applied       int64 // end offset of what was handed out to be applied
+	highWatermark int64 // -1 until known
+	applied       int64 // end offset of the batches returned by advance
 	end           position
 	epochs        epoch.Cache
 	pending       []record.Batch
@@ -43,8 +39,7 @@ func newObserverState() *observerState {
 	return &observerState{leader: leader{id: noLeader}, highWatermark: -1}
 }
 
-// errObserver marks answers that no correct controller gives: going on would risk
-// an image that differs from the quorum's.
+// errObserver is a fatal error: continuing could build an image that differs from the quorum's.
 type errObserver struct{ reason string }
 
 func (e *errObserver) Error() string { return "metadata log: " + e.reason }
@@ -53,11 +48,10 @@ func fatalf(format string, args ...any) error {
 	return &errObserver{reason: fmt.Sprintf(format, args...)}
 }
 
-// errStaleAnswer says that an answer belongs to an epoch this observer has left.
-var errStaleAnswer = errors.New("answer of an older quorum epoch")
+// errStaleResponse means that a response is from an older quorum epoch.
+var errStaleAnswer = errors.New("response from an older quorum epoch")
 
-// learn adopts the leader and epoch that an answer carries. A named leader in an
-// epoch for which another one is known contradicts P3 and is fatal.
+// learn adopts a response's leader and epoch. Two leaders in one epoch violate P3 and are fatal.
 func (s *observerState) learn(answer leader) error {
 	switch {
 	case answer.epoch < s.leader.epoch:
@@ -72,12 +66,11 @@ func (s *observerState) learn(answer leader) error {
 	return nil
 }
 
-// forgetLeader keeps the epoch but asks anybody next: the leader did not answer.
+// forgetLeader clears an unresponsive leader but keeps the epoch.
 func (s *observerState) forgetLeader() { s.leader.id = noLeader }
 
-// append takes fetched bytes behind the present end. It stops at the first batch
-// that is torn, corrupt, of a later epoch than the one known, or not behind its
-// predecessor: the next fetch asks for it again.
+// append adds fetched batches to pending. It stops at a batch that is partial, corrupt or from a newer epoch, which the
+// next fetch retries. An offset gap is fatal.
 func (s *observerState) append(bytes []byte) error {
 	for len(bytes) > 0 {
 		size, err := record.Peek(bytes)
@@ -122,8 +115,8 @@ func (s *observerState) advance(highWatermark int64) []record.Batch {
 	return batches
 }
 
-// truncate follows a diverging epoch: it drops what the leader does not have.
-// What was applied can never be taken back, so divergence below it is fatal.
+// truncate drops pending batches after a diverging epoch. Divergence below the high watermark is fatal, because applied
+// records cannot be rolled back.
 func (s *observerState) truncate(divergingEpoch int32, divergingEnd int64) error {
 	target := min(divergingEnd, s.end.endOffset)
 	if divergingEpoch > 0 {
@@ -151,7 +144,7 @@ func (s *observerState) truncate(divergingEpoch int32, divergingEnd int64) error
 	return nil
 }
 
-// restart begins anew behind a snapshot that ends at (endOffset, lastEpoch).
+// restart resets the state to the end of a snapshot.
 func (s *observerState) restart(endOffset int64, lastEpoch int32) error {
 	if endOffset < s.applied {
 		return fatalf("snapshot ends at %d, below offset %d that was applied", endOffset, s.applied)

@@ -11,11 +11,11 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// peers are connections to other brokers, one each, made when they are first used. Requests to one broker are answered
-// in their order. Safe for concurrent use.
+// peers holds one lazily dialed connection per broker. Responses from a broker arrive in request order. It is safe for
+// concurrent use.
 type peers struct {
 	broker   *Broker
-	listener string // by which brokers reach each other
+	listener string // inter-broker listener name
 	clientID string
 
 	mu     sync.Mutex
@@ -24,7 +24,7 @@ type peers struct {
 }
 
 type peer struct {
-	dialing chan struct{} // holds a token while somebody connects
+	dialing chan struct{} // semaphore that allows one dial at a time
 	conn    *wire.Conn    // guarded by peers.mu
 	addr    string
 }
@@ -33,8 +33,8 @@ func newPeers(b *Broker, listener, clientID string) *peers {
 	return &peers{broker: b, listener: listener, clientID: clientID, byID: map[int32]*peer{}}
 }
 
-// do sends a request to a broker, and waits for its answer until ctx ends. After an error the connection is made anew.
-// A broker that does not serve at least version is not asked: *wire.UnsupportedVersionError.
+// do sends req to a broker and waits for the response. An error drops the connection. It returns
+// *wire.UnsupportedVersionError without sending if the broker's highest version is below version.
 func (p *peers) do(ctx context.Context, id int32, req kmsg.Request, version int16) (kmsg.Response, error) {
 	conn, err := p.connection(ctx, id)
 	if err != nil {
@@ -94,7 +94,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	return conn, nil
 }
 
-// present is the connection that there is, nil if it has ended, or leads somewhere else than the broker is now.
+// cached returns the peer's open connection to addr, or nil.
 func (p *peers) present(one *peer, addr string) *wire.Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()

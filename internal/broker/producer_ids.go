@@ -35,7 +35,7 @@ func (p *producerIDs) Next(ctx context.Context) (int64, error) {
 	}
 }
 
-// Try is Next for whoever must not wait: false when there is no id at hand. The next block is then on its way.
+// Try is the non-blocking form of Next. If no ID is available, it triggers an allocation and returns false.
 func (p *producerIDs) Try() (int64, bool) {
 	id, ok := p.take()
 	if !ok {
@@ -47,7 +47,7 @@ func (p *producerIDs) Try() (int64, bool) {
 	return id, ok
 }
 
-// run fetches the blocks that Try asks for, until ctx ends.
+// run allocates the blocks requested by Try until ctx is done.
 func (p *producerIDs) run(ctx context.Context) {
 	for {
 		select {
@@ -55,13 +55,13 @@ func (p *producerIDs) run(ctx context.Context) {
 			return
 		case <-p.wanted:
 			limited, cancel := context.WithTimeout(ctx, allocateTimeout)
-			_ = p.Wait(limited) // whoever wants an id asks again
+			_ = p.Wait(limited) // the next Try triggers a retry
 			cancel()
 		}
 	}
 }
 
-// allocateTimeout bounds an allocation that nobody waits for.
+// allocateTimeout limits a background allocation.
 const allocateTimeout = 30 * time.Second
 
 func (p *producerIDs) take() (int64, bool) {
@@ -74,7 +74,7 @@ func (p *producerIDs) take() (int64, bool) {
 	return p.next - 1, true
 }
 
-// Wait returns when there are ids at hand, or the controller gave none, until ctx ends.
+// Wait returns immediately if IDs are available. Otherwise it starts or joins an allocation, which may fail.
 func (p *producerIDs) Wait(ctx context.Context) error {
 	p.mu.Lock()
 	if p.next < p.end {

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// TopicConfig is what a topic's log is to do under an image: its own settings, then
-// this broker's dynamic ones, the cluster's, the file's, the defaults.
+// TopicConfig resolves a topic's configuration. The precedence is topic, dynamic broker, dynamic cluster, static, then
+// default.
 func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, topic string) replica.TopicConfig {
 	layers := Layers(image, static, nodeID)
 	values := layers.Topic(image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
@@ -42,7 +42,7 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 		FollowerThrottled: throttled(values.List("follower.replication.throttled.replicas"), nodeID)}
 }
 
-// throttled are the partitions of this broker in a list of partition:broker, or * for all.
+// throttled returns this broker's partitions in a list of partition:broker pairs. "*" selects all.
 func throttled(list []string, nodeID int32) (t replica.Throttled) {
 	for _, one := range list {
 		if one == "*" {
@@ -61,7 +61,7 @@ func throttled(list []string, nodeID int32) (t replica.Throttled) {
 	return t
 }
 
-// ReplicationRates are the rates of replication on this broker under an image.
+// ReplicationRates returns this broker's replication quotas.
 func ReplicationRates(image *metadata.Image, static *config.Broker, nodeID int32) replica.Rates {
 	own := Settings(image, static, nodeID)
 	return replica.Rates{Leader: own.Long("leader.replication.throttled.rate"), Follower: own.Long("follower.replication.throttled.rate"),
@@ -77,12 +77,12 @@ func Layers(image *metadata.Image, static *config.Broker, nodeID int32) config.L
 	}
 }
 
-// Settings are the settings of a broker under an image: its own dynamic ones, the cluster's, the file's, the defaults.
+// Settings resolves a broker's configuration. The precedence is dynamic broker, dynamic cluster, static, then default.
 func Settings(image *metadata.Image, static *config.Broker, nodeID int32) config.Values {
 	return Layers(image, static, nodeID).EffectiveBroker()
 }
 
-// CleanerConfig is how compaction runs on this broker under an image.
+// CleanerConfig returns this broker's log cleaner options.
 func CleanerConfig(image *metadata.Image, static *config.Broker, nodeID int32) log.CleanerOptions {
 	own := Layers(image, static, nodeID).EffectiveBroker()
 	o := log.CleanerOptions{

@@ -27,24 +27,23 @@ import (
 // ErrTxnNetwork: the transaction's coordinator could not be reached.
 var ErrTxnNetwork = errors.New("the coordinator of the transaction could not be reached")
 
-// addForBrokers is the first version of AddPartitionsToTxn that brokers may ask in.
+// addForBrokers is the first inter-broker version of AddPartitionsToTxn (KIP-890).
 const addForBrokers = 4
 
-// TxnChannelOptions are the parts that a TxnChannel brings together.
+// TxnChannelOptions configures a TxnChannel.
 type TxnChannelOptions struct {
-	Listener       string // by which brokers reach each other
+	Listener       string // inter-broker listener name
 	Replicas       *replica.Manager
 	Groups         *coordinator.Runtime
 	RequestTimeout time.Duration // request.timeout.ms
-	// RetryBackoff and RetryMax: how soon, and for how long, a coordinator is asked again that has not finished the
-	// transaction before: add.partitions.to.txn.retry.backoff.ms and .max.ms.
+	// RetryBackoff and RetryMax are the maximum delay and total time of retries on CONCURRENT_TRANSACTIONS
+	// (add.partitions.to.txn.retry.backoff.ms and .max.ms).
 	RetryBackoff, RetryMax time.Duration
 	Now                    func() time.Time // nil: time.Now
 }
 
-// TxnChannel carries what brokers say to each other about transactions: questions to coordinators whether partitions
-// are part of a transaction, and their markers to the leaders of partitions. What is on this broker is asked directly.
-// Safe for concurrent use.
+// TxnChannel sends AddPartitionsToTxn to transaction coordinators and WriteTxnMarkers to partition leaders. Local
+// targets are called directly. It is safe for concurrent use.
 type TxnChannel struct {
 	o       TxnChannelOptions
 	broker  *Broker
@@ -59,7 +58,7 @@ type TxnChannel struct {
 	local    func() *coordinator.Transactions
 }
 
-// NewTxnChannel makes the channel of b. local is this broker's coordinator, which may come later than the channel.
+// NewTxnChannel creates b's channel. local returns this broker's coordinator, which may be created later.
 func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChannelOptions) *TxnChannel {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -70,7 +69,7 @@ func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChann
 		batchers: map[int32]*addBatcher{}, life: life, end: end}
 }
 
-// Close ends the connections to other brokers, and waits for the questions that were under way.
+// Close closes the connections and waits for the batchers to exit.
 func (c *TxnChannel) Close() {
 	c.mu.Lock() // no batcher starts after this
 	c.end()
@@ -80,8 +79,8 @@ func (c *TxnChannel) Close() {
 	c.sending.Wait()
 }
 
-// VerifyProduce is Verify as replica.Options wants it: whatever is wrong with the coordinator itself is
-// replica.ErrTxnUnverified, which makes producers of any age try again.
+// VerifyProduce adapts Verify for replica.Options.VerifyTxn. It maps coordinator availability errors to
+// core.ErrTxnUnverified, which all producer versions retry.
 func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerification) []error {
 	answers := c.Verify(ctx, v)
 	for i, err := range answers {
@@ -92,12 +91,12 @@ func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerificatio
 	return answers
 }
 
-// Verify asks the transaction's coordinator whether partitions are part of it, or has them added, and answers for each.
-// Errors are txn's, log.ErrInvalidProducerEpoch for a producer that is fenced, log.ErrInvalidTxnState where this broker
-// may not ask, and for a coordinator that is not there ErrTxnNetwork, coordinator.ErrLoading,
-// shard.ErrCoordinatorNotAvailable or shard.ErrNotCoordinator.
+// Verify verifies or adds partitions with the transaction coordinator and returns one error or nil per partition. When
+// adding, it retries CONCURRENT_TRANSACTIONS for up to RetryMax.
 //
-// A transaction that is just being completed is waited for as long as RetryMax.
+// Besides package txn's errors, it returns producer.ErrInvalidProducerEpoch for a fenced producer and
+// producer.ErrInvalidTxnState if this broker is unauthorized. An unavailable coordinator yields ErrTxnNetwork,
+// coordinator.ErrLoading, shard.ErrCoordinatorNotAvailable or shard.ErrNotCoordinator.
 func (c *TxnChannel) Verify(ctx context.Context, v replica.TxnVerification) []error {
 	deadline := c.o.Now().Add(c.o.RetryMax)
 	for pause := time.Millisecond; ; pause = backoff.Next(pause, 0, max(c.o.RetryBackoff, time.Millisecond)) {
@@ -157,7 +156,7 @@ func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) 
 	return answers
 }
 
-// verifyError is what an error of the coordinator means to whoever asked.
+// verifyError maps a local coordinator's error to one of Verify's.
 func verifyError(err error) error {
 	switch {
 	case errors.Is(err, txn.ErrProducerFenced):
@@ -195,12 +194,11 @@ func (c *TxnChannel) batcher(id int32) *addBatcher {
 	return b
 }
 
-// addBatcher gathers questions to one broker: while one AddPartitionsToTxn is under way, what comes waits and goes with
-// the next.
+// addBatcher batches AddPartitionsToTxn calls to one broker, with one request in flight.
 type addBatcher struct {
 	channel *TxnChannel
 	id      int32
-	wake    chan struct{} // holds a token when something waits
+	wake    chan struct{} // signaled when a call is queued
 
 	mu      sync.Mutex
 	waiting []*addCall
@@ -208,7 +206,7 @@ type addBatcher struct {
 
 type addCall struct {
 	req     txn.AddRequest
-	answers chan []error // has room for the answer
+	answers chan []error // buffered
 }
 
 func (b *addBatcher) add(ctx context.Context, req txn.AddRequest) []error {
@@ -238,7 +236,8 @@ func (c *addCall) failed(err error) []error {
 	return answers
 }
 
-// run sends what waits, until the channel is closed. A transactional id is once in a request: its answer goes by the id.
+// run sends queued calls until the channel is closed. A request has at most one call per transactional ID, because
+// results are keyed by it.
 func (b *addBatcher) run() {
 	for life := b.channel.life; life.Err() == nil; {
 		b.mu.Lock()
@@ -292,7 +291,7 @@ func (b *addBatcher) send(calls []*addCall) {
 		for _, call := range calls {
 			switch {
 			case errors.As(err, &old):
-				call.answers <- make([]error, len(call.req.Partitions)) // a coordinator that cannot verify: as before there was any of it
+				call.answers <- make([]error, len(call.req.Partitions)) // pre-KIP-890 coordinator: skip verification
 			default:
 				call.answers <- call.failed(errors.Join(ErrTxnNetwork, err))
 			}
@@ -333,7 +332,7 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 	return answers
 }
 
-// addError is what a coordinator's code for a partition means.
+// addError maps an AddPartitionsToTxn error code to one of Verify's errors.
 func addError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	switch {
@@ -361,7 +360,8 @@ func addError(code int16) error {
 	return errors.Join(ErrTxnNetwork, err)
 }
 
-// WriteMarkers is coordinator.TransactionOptions': it brings markers to the broker that leads their partitions.
+// WriteMarkers sends transaction markers to broker id, the leader of their partitions. It returns the outcomes by
+// marker and partition, or nil if the request failed.
 func (c *TxnChannel) WriteMarkers(ctx context.Context, id int32, markers []coordinator.Marker) [][]coordinator.MarkerOutcome {
 	if id == c.broker.opts.NodeID {
 		return c.writeHere(ctx, markers)
@@ -374,7 +374,7 @@ func (c *TxnChannel) WriteMarkers(ctx context.Context, id int32, markers []coord
 	}
 	resp, err := c.markers.do(limited, id, req, 1)
 	if err != nil {
-		return nil // each is tried again, with the leader looked up anew
+		return nil // the caller looks up the leaders again and retries
 	}
 	return markerOutcomes(markers, resp.(*kmsg.WriteTxnMarkersResponse))
 }
@@ -396,7 +396,7 @@ func markerRequest(m coordinator.Marker) kmsg.WriteTxnMarkersRequestMarker {
 	return marker
 }
 
-// markerOutcomes reads an answer, which goes by producer id.
+// markerOutcomes matches a response to markers by producer ID and partition.
 func markerOutcomes(markers []coordinator.Marker, answer *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
 	type place struct {
 		producerID int64
@@ -445,12 +445,11 @@ func (c *TxnChannel) writeHere(ctx context.Context, markers []coordinator.Marker
 	return outcomes
 }
 
-// AppendMarkers writes markers to partitions that this broker leads, waits until the in-sync replicas have them, and
-// says for each what was wrong, in their order: what replica.Manager's Produce gives, and for partitions of
-// __consumer_offsets, whose markers go through the group coordinator, what coordinator.Runtime's CompleteTransaction does.
+// AppendMarkers writes markers to locally led partitions and waits for the ISR. It returns errors by marker and
+// partition, from replica.Manager.Produce or, for __consumer_offsets, coordinator.Runtime.CompleteTransaction.
 func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Marker) [][]error {
 	errs := make([][]error, len(markers))
-	if ctx.Err() != nil { // whoever asked is gone, or sends them again: a marker that comes late could meet the next transaction
+	if ctx.Err() != nil { // a late marker could end the producer's next transaction
 		for i, m := range markers {
 			errs[i] = slices.Repeat([]error{core.ErrTimedOut}, len(m.Partitions))
 		}
@@ -459,7 +458,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 	now := c.o.Now().UnixMilli()
 	type place struct{ marker, partition int }
 	var waiting sync.WaitGroup
-	// One request for both versions would do, were the version not the request's.
+	// TxnV2 applies to a whole ProduceRequest, so build one per transaction version.
 	requests := map[bool]*replica.ProduceRequest{}
 	placesOf := map[bool][]place{}
 	for i, m := range markers {

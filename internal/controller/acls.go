@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// Codes of access rules that mean something here. 0 is unknown everywhere, 1 any.
+// ACL protocol codes. In every enum, 0 is UNKNOWN and 1 is ANY.
 const (
 	aclAny            int8 = 1
 	aclMaxResource    int8 = 7
@@ -29,7 +29,7 @@ const (
 	ClusterResourceName = "kafka-cluster"
 )
 
-// ACLFilter picks access rules. Absent texts pick any.
+// ACLFilter selects ACLs. A nil string matches any value.
 type ACLFilter struct {
 	ResourceType   int8
 	ResourceName   *string
@@ -40,13 +40,13 @@ type ACLFilter struct {
 	PermissionType int8
 }
 
-// Unknown says whether a field of a filter, or of a rule to be made, is the code for "unknown", with which no client may come.
+// Unknown reports whether any enum field is UNKNOWN, which is invalid in a request.
 func (f ACLFilter) Unknown() bool {
 	return f.ResourceType == 0 || f.PatternType == 0 || f.Operation == 0 || f.PermissionType == 0
 }
 
-// matches is Kafka's: a name is looked for as a whole, except that the pattern type "match" finds the rules that
-// concern the resource of that name.
+// matches reports whether f selects r. Names match exactly, except that the pattern type MATCH also selects wildcard
+// and prefixed ACLs (KIP-290).
 func (f ACLFilter) matches(r *metadata.AccessControlEntryRecord) bool {
 	is := func(wanted *string, text string) bool { return wanted == nil || *wanted == text }
 	code := func(wanted, has int8) bool { return wanted == aclAny || wanted == has }
@@ -66,7 +66,7 @@ func (f ACLFilter) matches(r *metadata.AccessControlEntryRecord) bool {
 	return r.ResourceName == *f.ResourceName || r.ResourceName == "*"
 }
 
-// aclKey is what makes two rules the same.
+// aclKey identifies duplicate ACLs.
 type aclKey struct {
 	resourceType, patternType, operation, permission int8
 	name, principal, host                            string
@@ -76,11 +76,10 @@ func keyOfACL(r *metadata.AccessControlEntryRecord) aclKey {
 	return aclKey{r.ResourceType, r.PatternType, r.Operation, r.PermissionType, r.ResourceName, r.Principal, r.Host}
 }
 
-// CreateACLsReply answers CreateAcls, in the order of the request: nil for success.
+// CreateACLsReply holds the CreateAcls results in request order; nil means success.
 type CreateACLsReply struct{ Errs []*Error }
 
-// CreateACLs adds access rules. One that is there already is a success without a record. The rules are stored;
-// whether they are used is the authorizer's affair.
+// CreateACLs stores ACLs for the authorizer to enforce. A duplicate succeeds without writing a record.
 func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 	o := c.begin(at)
 	known := map[aclKey]bool{}
@@ -140,7 +139,7 @@ func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlE
 	return rec, o.checkACLHost(rec.Host)
 }
 
-// anyOrUnknown names a code that no stored rule can have.
+// anyOrUnknown returns the name of a code that is invalid in a stored ACL.
 func anyOrUnknown(code int8) string {
 	switch code {
 	case aclAny:
@@ -151,14 +150,14 @@ func anyOrUnknown(code int8) string {
 	return "UNKNOWN"
 }
 
-// checkACLHost looks at hosts that are ranges of addresses; any other text is taken for the name of a host.
+// checkACLHost validates a host in CIDR notation. Other hosts are accepted as is.
 func (o *op) checkACLHost(host string) *Error {
 	address, bits, isRange := strings.Cut(host, "/")
 	if !isRange {
 		return nil
 	}
 	if o.img.MetadataVersion() < metadata.LevelCIDR {
-		return faultf(ErrUnsupportedVersion, "Ranges of addresses in access rules need metadata.version %d", metadata.LevelCIDR)
+		return faultf(ErrUnsupportedVersion, "CIDR hosts in ACLs require metadata.version %d", metadata.LevelCIDR)
 	}
 	ip, err := netip.ParseAddr(address)
 	if err != nil || ip.Zone() != "" {
@@ -174,8 +173,8 @@ func (o *op) checkACLHost(host string) *Error {
 	return nil
 }
 
-// DescribeACLs lists the access rules of an image that match, by resource, then by principal, host, operation and permission.
-// The records must not be changed.
+// DescribeACLs returns the matching ACLs, sorted by resource, principal, host, operation and permission. The caller
+// must not modify them.
 func DescribeACLs(image *metadata.Image, filter ACLFilter) []*metadata.AccessControlEntryRecord {
 	var out []*metadata.AccessControlEntryRecord
 	for _, rec := range image.ACLs().All() {
@@ -190,12 +189,12 @@ func DescribeACLs(image *metadata.Image, filter ACLFilter) []*metadata.AccessCon
 	return out
 }
 
-// DeleteACLsReply answers DeleteAcls: the rules that each filter matched, in the order of the request.
+// DeleteACLsReply holds the ACLs that each filter matched, in request order.
 type DeleteACLsReply struct {
 	Matched [][]*metadata.AccessControlEntryRecord
 }
 
-// DeleteACLs removes the rules that match any of the filters. A rule that several match is removed once and shown by each.
+// DeleteACLs removes the ACLs that match any filter. An ACL is removed once but reported for every matching filter.
 func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 	o := c.begin(at)
 	var reply DeleteACLsReply
@@ -205,7 +204,7 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 		f := &req.Filters[i]
 		filter := ACLFilter{int8(f.ResourceType), f.ResourceName, int8(f.ResourcePatternType), f.Principal, f.Host, int8(f.Operation), int8(f.PermissionType)}
 		matched := DescribeACLs(o.img, filter)
-		// A rule counts for each filter that matches it, because the response repeats it.
+		// An ACL counts once per matching filter, because the response repeats it.
 		if matches += len(matched); matches > MaxRecordsPerRequest {
 			return failed(faultf(ErrInvalidRequest,
 				"the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))

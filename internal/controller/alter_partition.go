@@ -9,8 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// AlteredPartition is the outcome for one partition: its new state, or why not. With ErrNewLeaderElected
-// the change was made all the same.
+// AlteredPartition is one partition's new state or error. With ErrNewLeaderElected the change was still applied.
 type AlteredPartition struct {
 	TopicID   kafka.UUID
 	Partition int32
@@ -18,10 +17,10 @@ type AlteredPartition struct {
 	Err       *Error
 }
 
-// AlterPartitionReply answers AlterPartition, in the order of the request.
+// AlterPartitionReply holds the AlterPartition results in request order.
 type AlterPartitionReply struct{ Partitions []AlteredPartition }
 
-// AlterPartition changes the in-sync sets of partitions at the wish of their leader.
+// AlterPartition applies ISR changes proposed by partition leaders (KIP-497).
 func (c *Controller) AlterPartition(at At, req *kmsg.AlterPartitionRequest) Result {
 	w := c.begin(at)
 	if _, err := w.checkEpoch(req.BrokerID, req.BrokerEpoch); err != nil {
@@ -98,7 +97,7 @@ func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r 
 	return changed, nil
 }
 
-// newISR is the wanted in-sync set; below version 3 members come without epochs (-1).
+// newISR returns the proposed ISR. Before version 3, broker epochs are -1.
 func newISR(version int16, r *kmsg.AlterPartitionRequestTopicPartition) []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR {
 	if version >= 3 {
 		return r.NewEpochISR
@@ -113,9 +112,9 @@ func newISR(version int16, r *kmsg.AlterPartitionRequestTopicPartition) []kmsg.A
 func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartitionRequestTopicPartition, isr []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) *Error {
 	switch {
 	case r.LeaderEpoch > p.LeaderEpoch:
-		return faultf(ErrNotController, "leader epoch %d is above %d, which is all this controller knows of", r.LeaderEpoch, p.LeaderEpoch)
+		return faultf(ErrNotController, "leader epoch %d is newer than this controller's %d", r.LeaderEpoch, p.LeaderEpoch)
 	case r.PartitionEpoch > p.PartitionEpoch:
-		return faultf(ErrNotController, "partition epoch %d is above %d, which is all this controller knows of", r.PartitionEpoch, p.PartitionEpoch)
+		return faultf(ErrNotController, "partition epoch %d is newer than this controller's %d", r.PartitionEpoch, p.PartitionEpoch)
 	case r.LeaderEpoch < p.LeaderEpoch:
 		return faultf(ErrFencedLeaderEpoch, "leader epoch is %d, not %d", p.LeaderEpoch, r.LeaderEpoch)
 	case sender != p.Leader:
@@ -125,7 +124,7 @@ func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartit
 	}
 	for i, m := range isr {
 		if !slices.Contains(p.Replicas, m.BrokerID) {
-			return faultf(ErrInvalidRequest, "broker %d is no replica", m.BrokerID)
+			return faultf(ErrInvalidRequest, "broker %d is not a replica", m.BrokerID)
 		}
 		for _, before := range isr[:i] {
 			if before.BrokerID == m.BrokerID {
@@ -139,7 +138,7 @@ func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartit
 	case r.LeaderRecoveryState == metadata.Recovering && len(isr) > 1:
 		return faultf(ErrInvalidRequest, "the ISR has more than one member while the leader recovers")
 	case p.RecoveryState == metadata.Recovered && r.LeaderRecoveryState == metadata.Recovering:
-		return faultf(ErrInvalidRequest, "a leader that has recovered cannot go back")
+		return faultf(ErrInvalidRequest, "leader recovery state cannot change from RECOVERED to RECOVERING")
 	case r.LeaderRecoveryState != metadata.Recovered && r.LeaderRecoveryState != metadata.Recovering:
 		return faultf(ErrInvalidRequest, "leader recovery state %d is not known", r.LeaderRecoveryState)
 	}

@@ -13,21 +13,21 @@ import (
 
 func itoa(id int32) string { return strconv.Itoa(int(id)) }
 
-// LostConnectionDelay is how long after a broker's connection was closed by the other side the broker is
-// fenced, if its listener refuses connections by then.
+// LostConnectionDelay is the delay before fencing a broker that closed its heartbeat connection and refuses new
+// connections.
 const LostConnectionDelay = 500 * time.Millisecond
 
-// contact is the soft state of one broker.
+// contact is a broker's in-memory heartbeat state.
 type contact struct {
-	// last is when the broker was last heard of; zero means that it has no session.
+	// last is the time of the last heartbeat, or zero if there is no session.
 	last time.Time
 	// offset is the last metadata offset the broker has applied, -1 while it is not known.
 	offset int64
 	// shutdownOffset is the end of the last batch written for the broker's controlled shutdown.
 	shutdownOffset int64
-	// lost is when the broker's connection was closed by the other side; zero while it stands.
+	// lost is when the broker closed its heartbeat connection, or zero.
 	lost time.Time
-	// refused says that its listener refused a connection since then.
+	// refused is set if its listener has since refused a connection.
 	refused bool
 	// fullDirs are the log directories that the last heartbeat reported as full.
 	fullDirs []kafka.UUID
@@ -42,8 +42,8 @@ func (c *Controller) contact(id int32) *contact {
 	return k
 }
 
-// Touch counts as a sign of life of a broker whose heartbeat arrived at now. The caller may do so on
-// arrival, before the request waits for its turn.
+// Touch renews a broker's session for a heartbeat that arrived at now. It may be called before the heartbeat is
+// processed.
 func (c *Controller) Touch(now time.Time, id int32, epoch int64) {
 	b, ok := c.img.Broker(id)
 	if !ok || b.Epoch != epoch {
@@ -56,9 +56,9 @@ func (c *Controller) Touch(now time.Time, id int32, epoch int64) {
 	k.lost, k.refused = time.Time{}, false
 }
 
-// BrokerConnectionLost says that the connection a broker's heartbeats came over was closed by the broker's
-// side. Together with ListenerRefused it fences the broker after LostConnectionDelay, and a new incarnation
-// with the same directories need not wait for the session to end.
+// BrokerConnectionLost records that a broker closed its heartbeat connection. A new incarnation with the same
+// directories may then register before the session expires. If BrokerListenerRefused follows, the broker is fenced
+// after LostConnectionDelay.
 func (c *Controller) BrokerConnectionLost(now time.Time, id int32) {
 	if _, ok := c.img.Broker(id); !ok {
 		return
@@ -67,7 +67,7 @@ func (c *Controller) BrokerConnectionLost(now time.Time, id int32) {
 	k.lost, k.refused = now, false
 }
 
-// BrokerListenerRefused says that, after the connection was lost, a new one to the broker's listener was refused.
+// BrokerListenerRefused records that the broker's listener refused a connection after BrokerConnectionLost.
 func (c *Controller) BrokerListenerRefused(id int32) {
 	if k := c.contacts[id]; k != nil && !k.lost.IsZero() {
 		k.refused = true
@@ -83,11 +83,11 @@ func (c *Controller) sessionValid(now time.Time, id int32) bool {
 	return k != nil && !k.last.IsZero() && now.Sub(k.last) < c.sessionTimeout()
 }
 
-// RegisterBrokerReply answers BrokerRegistration.
+// RegisterBrokerReply is the result of BrokerRegistration.
 type RegisterBrokerReply struct{ BrokerEpoch int64 }
 
-// RegisterBroker registers a process as a broker. A new incarnation gets the offset of the operation's
-// first record as its epoch and starts fenced; what the old one held is cleaned up first.
+// RegisterBroker handles BrokerRegistration (KIP-631). A new incarnation starts fenced, with the offset of the
+// operation's first record as its epoch. The previous incarnation is first removed from ISRs.
 func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) Result {
 	o := c.begin(at)
 	if err := o.checkRegistration(req); err != nil {
@@ -142,8 +142,8 @@ func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
 	return o.checkFeatures(req)
 }
 
-// checkIncarnation refuses a second process under one id while the first one lives. It lives while its
-// session does, unless its connection was closed by its side and the new one has the same disks.
+// checkIncarnation rejects a new incarnation while the old one has a valid session, unless the old one closed its
+// connection and both have the same directories.
 func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	old, exists := o.img.Broker(req.BrokerID)
 	if !exists || old.IncarnationID == kafka.UUID(req.IncarnationID) || !o.c.sessionValid(o.now, req.BrokerID) {
@@ -193,7 +193,7 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 	for _, f := range req.Features {
 		named[f.Name] = true
 		if f.Name == metadata.FeatureKRaftVersion {
-			continue // its level is the quorum's, not a record's
+			continue // stored in control records, not in the image
 		}
 		if level := o.img.Feature(f.Name); level < f.MinSupportedVersion || level > f.MaxSupportedVersion {
 			if f.Name == metadata.FeatureMetadataVersion && level == 0 {
@@ -203,11 +203,11 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 		}
 	}
 	if !named[metadata.FeatureMetadataVersion] {
-		return faultf(ErrInvalidRegistration, "the broker does not say which levels of %s it supports", metadata.FeatureMetadataVersion)
+		return faultf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s", metadata.FeatureMetadataVersion)
 	}
 	for name, level := range o.img.Features().All() {
-		// What this controller does not serve either was finalized before the disk was taken over from Apache Kafka,
-		// when nothing that needs it was in use.
+		// Ignore features that this controller does not support either: they were finalized, but unused, before a
+		// takeover from Apache Kafka.
 		if _, served := o.c.opt.Supported(name); level > 0 && !named[name] && served {
 			return faultf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
 		}
@@ -227,14 +227,14 @@ func (c *Controller) UnregisterBroker(at At, id int32) Result {
 	return o.result(false, nil)
 }
 
-// HeartbeatReply answers BrokerHeartbeat.
+// HeartbeatReply is the result of BrokerHeartbeat.
 type HeartbeatReply struct {
 	IsCaughtUp     bool
 	IsFenced       bool
 	ShouldShutDown bool
 }
 
-// Heartbeat takes a broker's sign of life and its wishes.
+// Heartbeat renews a broker's session and applies its requested state and log directory changes (KIP-631).
 func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	o := c.begin(at)
 	b, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch)
@@ -256,10 +256,10 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 		}
 	}
 	if reply.ShouldShutDown {
-		*k = contact{offset: -1} // it was let go: whoever comes with its id need not wait for its session to end
+		*k = contact{offset: -1} // end the session so that a restart can register immediately
 	}
-	// Not atomic: a broker may be in the ISR of more partitions than one batch holds. A cut leaves it unfenced
-	// with fewer leaderships, which its next heartbeat carries on from.
+	// Not atomic, because the changes may exceed one batch. If only a prefix commits, the broker stays unfenced and its
+	// next heartbeat continues the work.
 	return o.result(false, reply)
 }
 
@@ -289,7 +289,7 @@ func (o *op) nextState(b *metadata.BrokerRegistration, k *contact, req *kmsg.Bro
 	}
 }
 
-// othersHaveSeen says whether every active broker has applied the metadata log up to an end offset.
+// othersHaveSeen reports whether all other active brokers have applied the metadata log below end.
 func (c *Controller) othersHaveSeen(except int32, end int64) bool {
 	for _, b := range c.img.Brokers().All() {
 		if b.ID == except || !b.Active() {
@@ -312,8 +312,8 @@ func (o *op) unfence(b *metadata.BrokerRegistration) {
 	o.takeLeaderless(b.ID)
 }
 
-// directoriesFailed takes directories that a broker lists as offline out of its registration, and its
-// replicas there out of the in-sync sets.
+// directoriesFailed removes a broker's offline directories from its registration, and their replicas from the ISRs
+// (KIP-858).
 func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 	b, ok := o.img.Broker(req.BrokerID)
 	if !ok || o.img.MetadataVersion() < metadata.LevelDirectories || len(req.OfflineLogDirs) == 0 {
@@ -344,7 +344,7 @@ func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 		}
 	})
 	o.add(recs...)
-	// With nothing left the record cannot say so (an empty list is "no change"); that broker exits.
+	// An empty list would mean "no change". A broker with no directories left exits anyway.
 	if len(left) > 0 {
 		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, LogDirs: left})
 	}
@@ -374,11 +374,11 @@ type AssignedReplica struct {
 	Err       *Error
 }
 
-// AssignReplicasReply answers AssignReplicasToDirs, in the order of the request.
+// AssignReplicasReply holds the AssignReplicasToDirs results in request order.
 type AssignReplicasReply struct{ Replicas []AssignedReplica }
 
-// AssignReplicasToDirs notes down where a broker's replicas are. A directory that is not online takes the
-// replica out of the ISR: so a broker reports replicas that are lost.
+// AssignReplicasToDirs records the log directories of a broker's replicas (KIP-858). Assigning a replica to an offline
+// or LOST directory removes it from the ISR.
 func (c *Controller) AssignReplicasToDirs(at At, req *kmsg.AssignReplicasToDirsRequest) Result {
 	o := c.begin(at)
 	if o.img.MetadataVersion() < metadata.LevelDirectories {
@@ -411,11 +411,11 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 		return faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
 	}
 	if !slices.Contains(p.Replicas, b.ID) {
-		return faultf(ErrNotLeaderOrFollower, "broker %d is no replica of %s-%d", b.ID, topic.Name, r.Partition)
+		return faultf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
 	change := o.change(topic, p, nobody, nobody)
 	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
-		// What made the replica eligible is lost, or lies in a directory that is gone: in a new one it may begin empty.
+		// The replica may have lost its data, so it must leave the ELR.
 		change.unclean = []int32{b.ID}
 	}
 	change.dirs[b.ID] = r.Directory

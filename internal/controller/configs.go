@@ -22,17 +22,17 @@ type AlteredResource struct {
 	Err      *Error
 }
 
-// AlterConfigsReply answers IncrementalAlterConfigs and AlterConfigs, in the order of the request.
+// AlterConfigsReply holds the IncrementalAlterConfigs or AlterConfigs results in request order.
 type AlterConfigsReply struct{ Resources []AlteredResource }
 
-// configChange is one wished change; value is nil for a removal.
+// configChange sets one configuration key, or deletes it if value is nil.
 type configChange struct {
 	name  string
 	value *string
 }
 
-// IncrementalAlterConfigs changes single settings. A resource is changed whole or not at all. The caller has
-// taken out what the principal may not alter.
+// IncrementalAlterConfigs changes individual keys, atomically per resource (KIP-339). The caller must remove
+// unauthorized resources first.
 func (c *Controller) IncrementalAlterConfigs(at At, req *kmsg.IncrementalAlterConfigsRequest) Result {
 	o := c.begin(at)
 	var reply AlterConfigsReply
@@ -102,8 +102,8 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 	return o.applyConfigs(resource, changes)
 }
 
-// checkResource says whether a resource can be altered: its type and name, and that it is named once. Whether it exists
-// is asked last, after its values have been looked at, as in Kafka.
+// checkResource validates a resource's type and name and rejects duplicates. As in Kafka, existence is checked only
+// after the values.
 func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 	if times > 1 {
 		return faultf(ErrInvalidRequest, "the request names the resource more than once")
@@ -140,7 +140,7 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 	return nil
 }
 
-// resourceExists says whether a topic or node is there; groups and subscriptions need not be.
+// resourceExists checks that a topic or node exists. Groups and client metrics subscriptions need not.
 func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 	switch r.Type {
 	case metadata.ResourceTopic:
@@ -164,7 +164,7 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 	return nil
 }
 
-// incrementalChanges turns operations into values.
+// incrementalChanges resolves SET, DELETE, APPEND and SUBTRACT operations to final values.
 func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.IncrementalAlterConfigsRequestResourceConfig) ([]configChange, *Error) {
 	var changes []configChange
 	named := map[string]bool{}
@@ -216,8 +216,7 @@ func editList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
 	return list
 }
 
-// definition finds a setting that lists may be appended to: of topics and brokers, as in Kafka, not of groups and
-// subscriptions to metrics.
+// definition looks up a key for APPEND or SUBTRACT. As in Kafka, only topics and brokers support those.
 func definition(resource int8, name string) (*config.Def, bool) {
 	switch resource {
 	case metadata.ResourceTopic:
@@ -228,7 +227,7 @@ func definition(resource int8, name string) (*config.Def, bool) {
 	return nil, false
 }
 
-// listValue is what a list operation works on: the stored value, or else the default.
+// listValue returns the stored value of a list, or its default.
 func (o *op) listValue(resource metadata.ConfigResource, def *config.Def) []string {
 	if v, ok := o.img.ConfigValue(resource, def.Name); ok {
 		return config.SplitList(v)
@@ -239,7 +238,7 @@ func (o *op) listValue(resource metadata.ConfigResource, def *config.Def) []stri
 	return nil
 }
 
-// applyConfigs validates the whole set as it would be and adds the records.
+// applyConfigs validates the resulting configuration and adds the records.
 func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChange) *Error {
 	after := o.img.Config(resource)
 	for _, ch := range changes {
@@ -281,9 +280,9 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 	return nil
 }
 
-// clearELR forgets the eligible leaders of a topic, "" for all: under another min.insync.replicas a high watermark may
-// pass what they have. Partitions with an empty ISR get theirs back, since nobody moves their high watermark. In Kafka
-// these stay without a leader until somebody asks for an unclean election.
+// clearELR clears the ELRs of a topic ("" for all), because under a new min.insync.replicas the high watermark may pass
+// those replicas. Partitions with an empty ISR keep their ELR, since their high watermark cannot move. Kafka clears
+// those too, leaving them offline until an unclean election.
 func (o *op) clearELR(name string) []metadata.Record {
 	recs := []metadata.Record{&metadata.ClearELRRecord{TopicName: name}}
 	restore := func(topic *metadata.Topic, p *metadata.Partition) {

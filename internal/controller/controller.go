@@ -1,16 +1,13 @@
-// Package controller is the state machine of the cluster: brokers, topics, partitions, settings, features.
+// Package controller is the KRaft controller's state machine for brokers, topics, partitions, configurations and
+// features. Start with [Controller], then brokers.go and partition_change.go.
 //
-// It is pure. A request gives records and a reply and changes nothing; the caller appends the records and
-// replays them, which is the only way the state changes. There is no goroutine, clock, socket or file here.
+// It is pure, with no goroutines, clocks or IO. A request returns records and a reply. The metadata changes only when
+// the caller appends and replays those records. Images are immutable, and the controller keeps one per uncommitted
+// batch, so reverting just discards them.
 //
-// What is not in the log is soft state: when each broker was last heard of, which offset it has applied, and
-// whether its connection was lost. It belongs to an active controller, is refreshed by requests, and is
-// lost with leadership.
+// Broker sessions and mutation quotas are soft state: requests update them directly, and they are lost on failover.
 //
-// Reverting is keeping pointers: images are persistent, and the controller holds the committed image and
-// one image per batch that was replayed and is not committed yet.
-//
-// A Controller is owned by one goroutine. The images it hands out may be shared.
+// A Controller belongs to one goroutine and has no locks. Its images may be shared.
 package controller
 
 import (
@@ -23,7 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/quota"
 )
 
-// Options is what a controller is made with.
+// Options configures a Controller.
 type Options struct {
 	// NodeID is this controller's own node id: its dynamic broker settings are part of topics' defaults.
 	NodeID    int32
@@ -48,33 +45,33 @@ type Controller struct {
 	// pending are the images after each replayed batch that is not committed, in order; the last is img.
 	pending []*metadata.Image
 
-	// Soft state of an active controller.
+	// Soft state of the active controller.
 	active    bool
 	contacts  map[int32]*contact
 	schedules schedules
-	// buckets are what clients have left of their controller mutation quotas, by mutationQuota's names.
+	// buckets holds the controller mutation quotas, keyed by mutationQuota's bucket name.
 	buckets map[string]*quota.Bucket
 }
 
-// At is when and where a request is worked on: the time, and the offset that the next record appended gets.
+// At is a request's context: the current time and the offset of the next record.
 type At struct {
 	Now  time.Time
 	Next int64
-	// Client is whose controller mutation quota the request counts against; nil: nobody's.
+	// Client is charged for the request's mutations. If nil, no quota applies.
 	Client *Client
 }
 
-// Result is what a request comes to. Records are appended and replayed; Reply is given when they are
-// committed, or, when there are none, when everything before the request is.
+// Result is the outcome of a request. The caller appends and replays Records, and returns Reply once they and all
+// earlier records are committed.
 type Result struct {
 	Records []metadata.Record
-	// Atomic says that the records must be one batch; otherwise they may be cut anywhere.
+	// Atomic requires the records to be in one batch. Otherwise they may be split anywhere.
 	Atomic bool
-	// Reply is the request's reply type; nil when Err says that the request as a whole failed.
+	// Reply is specific to the request. It is nil if Err is set.
 	Reply any
 	// Err is an *Error for the whole request.
 	Err error
-	// Throttle is how long the client is to wait before its next request, because of its controller mutation quota.
+	// Throttle is the delay imposed by the client's controller mutation quota.
 	Throttle time.Duration
 }
 
@@ -83,7 +80,7 @@ func failed(err *Error) Result { return Result{Err: err} }
 // MaxRecordsPerRequest bounds the records of one user request.
 const MaxRecordsPerRequest = kafka.MaxRecordsPerRequest
 
-// New makes a controller of an empty cluster. Load a snapshot and the log by Replay and CommittedTo.
+// New returns an inactive controller with empty metadata. Restore state with Load, Replay and CommittedTo.
 func New(opt Options) *Controller {
 	if opt.Static == nil {
 		opt.Static = config.Defaults()
@@ -100,16 +97,14 @@ func (c *Controller) Load(img *metadata.Image) {
 	c.img, c.committed, c.pending = img, img, nil
 }
 
-// Image is the latest state, with what is not committed yet.
+// Image returns the latest metadata, including uncommitted changes.
 func (c *Controller) Image() *metadata.Image { return c.img }
 
-// Committed is the latest state that cannot be lost: what readers are shown. An unfinished metadata
-// transaction is not part of it.
+// Committed returns the latest committed metadata, excluding any open metadata transaction (KIP-868).
 func (c *Controller) Committed() *metadata.Image { return c.committed.Stable() }
 
-// Replay applies a batch whose first record stands at offset, in the given leader epoch. An empty batch, as
-// of control records, only moves the offset: lastOffset is the last of the batch in every case.
-// An error means that the log does not fit the state: the caller must stop.
+// Replay applies the batch that spans offset to lastOffset. For a control batch, recs is empty and only the offset
+// advances. An error means that the log is inconsistent, and is fatal.
 func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metadata.Record) error {
 	delta := metadata.NewDelta(c.img)
 	for i, rec := range recs {
@@ -122,7 +117,7 @@ func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metada
 	return nil
 }
 
-// CommittedTo says that all offsets below highWatermark are committed.
+// CommittedTo marks all offsets below highWatermark as committed.
 func (c *Controller) CommittedTo(highWatermark int64) {
 	n := 0
 	for n < len(c.pending) && c.pending[n].Offset() < highWatermark {
@@ -132,12 +127,12 @@ func (c *Controller) CommittedTo(highWatermark int64) {
 	c.pending = append([]*metadata.Image(nil), c.pending[n:]...)
 }
 
-// Revert forgets everything that is not committed.
+// Revert discards all uncommitted changes.
 func (c *Controller) Revert() {
 	c.img, c.pending = c.committed, nil
 }
 
-// op is the work on one request: the records so far, and the state as it would be after them.
+// op accumulates one request's records and the image that they produce.
 type op struct {
 	c     *Controller
 	now   time.Time
@@ -149,7 +144,7 @@ type op struct {
 	topics map[string]topicSettings
 	// metricNames maps the names of topics with . or _, all . replaced by _, to the names; nil until needed.
 	metricNames map[string]string
-	// client is whose quota is charged, and throttle how long that client is to wait.
+	// client is charged for mutations; throttle is the resulting delay.
 	client   *Client
 	throttle time.Duration
 }
@@ -158,7 +153,7 @@ func (c *Controller) begin(at At) *op {
 	return &op{c: c, now: at.Now, next: at.Next, delta: metadata.NewDelta(c.img), img: c.img, topics: map[string]topicSettings{}, client: at.Client}
 }
 
-// add puts records at the end of the operation. A record that does not fit the state is a mistake of ours.
+// add appends records to the operation. It panics if one cannot be replayed, which is a controller bug.
 func (o *op) add(recs ...metadata.Record) {
 	for _, rec := range recs {
 		if err := o.delta.Replay(rec, o.next+int64(len(o.recs))); err != nil {
@@ -173,7 +168,7 @@ func (o *op) result(atomic bool, reply any) Result {
 	return Result{Records: o.recs, Atomic: atomic, Reply: reply, Throttle: o.throttle}
 }
 
-// topicSettings are the settings of a topic that the controller acts by.
+// topicSettings holds the topic configuration that affects elections.
 type topicSettings struct {
 	unclean bool
 	minISR  int

@@ -10,8 +10,7 @@ import (
 
 const nobody int32 = -1
 
-// eachPartition calls f for every partition. It costs a walk over all of them: it runs when a broker comes
-// or goes and at long intervals, not per request.
+// eachPartition calls f for every partition in the cluster. It is a full scan, so keep it off frequent request paths.
 func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	for _, topic := range o.img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
@@ -20,8 +19,8 @@ func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	}
 }
 
-// leaveISRs takes a broker out of the ISR and leadership of every partition. unclean says that it may have
-// lost data: with eligible leaders kept, it then leaves that set as well.
+// leaveISRs removes a broker from all ISRs and leaderships. If unclean is set, it may have lost data and also leaves
+// the ELRs (KIP-966).
 func (o *op) leaveISRs(broker int32, unclean bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
@@ -41,7 +40,7 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 	o.add(recs...)
 }
 
-// takeLeaderless gives a leader to each partition without one that a returning broker can lead now.
+// takeLeaderless runs elections for the leaderless partitions of a broker that is being unfenced.
 func (o *op) takeLeaderless(broker int32) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
@@ -55,7 +54,7 @@ func (o *op) takeLeaderless(broker int32) {
 	o.add(recs...)
 }
 
-// leadsAny says whether a broker leads some partition.
+// leadsAny reports whether a broker leads any partition.
 func leadsAny(img *metadata.Image, broker int32) bool {
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
@@ -74,11 +73,11 @@ type PartitionOutcome struct {
 	Err       *Error
 }
 
-// ElectLeadersReply answers ElectLeaders, in the order of the request.
+// ElectLeadersReply holds the ElectLeaders results in request order.
 type ElectLeadersReply struct{ Partitions []PartitionOutcome }
 
-// ElectLeaders elects preferred leaders (type 0) or, of leaderless partitions, any live replica (type 1).
-// Without topics all partitions are meant, and those that need nothing are left out of the answer.
+// ElectLeaders runs preferred (type 0) or unclean (type 1) elections (KIP-460). Nil topics selects all partitions and
+// omits ELECTION_NOT_NEEDED results.
 func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
 	w := c.begin(at)
 	if req.ElectionType != 0 && req.ElectionType != 1 {
@@ -132,10 +131,10 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	return nil
 }
 
-// recordsPerRun bounds the records of one periodic run; what is left is done at once afterwards.
+// recordsPerRun limits the records of one periodic task run. An unfinished task runs again immediately.
 const recordsPerRun = 1000
 
-// preferLeaders gives leadership back to first replicas that can take it. more says that it was cut short.
+// preferLeaders elects preferred leaders where possible and reports whether work remains.
 func (o *op) preferLeaders() (more bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {

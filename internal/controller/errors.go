@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// The faults a request, or one item of it, may have: Kafka's names. The server alone maps them to codes.
+// Request and per-item errors, named after Kafka's. Package server maps them to protocol codes.
 var (
 	ErrTopicAlreadyExists          = errors.New("TOPIC_ALREADY_EXISTS")
 	ErrInvalidTopic                = errors.New("INVALID_TOPIC_EXCEPTION")
@@ -47,7 +47,7 @@ var (
 	ErrInvalidPrincipalType        = errors.New("INVALID_PRINCIPAL_TYPE")
 )
 
-// Error is one of the faults above with what is wrong in this case.
+// Error wraps one of this package's sentinel errors with a message for the client.
 type Error struct {
 	Err     error
 	Message string

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/quota"
 )
 
-// Ways to change a feature's level.
+// UpgradeType values of UpdateFeatures.
 const (
 	featureUpgrade         int8 = 1
 	featureSafeDowngrade   int8 = 2
@@ -32,7 +32,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 	o := c.begin(at)
 	var recs []metadata.Record
 	proposed := map[string]int16{}
-	var updates []kmsg.UpdateFeaturesRequestFeatureUpdate // of a feature that is named twice the first counts, as in Kafka
+	var updates []kmsg.UpdateFeaturesRequestFeatureUpdate // the first of any duplicates wins, as in Kafka
 	for _, u := range req.FeatureUpdates {
 		if _, twice := proposed[u.Feature]; !twice {
 			proposed[u.Feature] = u.MaxVersionLevel
@@ -75,8 +75,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 	return o.result(true, reply)
 }
 
-// checkFeatureUpdate judges one update. What a feature depends on is looked for in the state as all the updates of
-// the request would leave it.
+// checkFeatureUpdate validates one update. Dependencies are checked against the levels that the whole request proposes.
 func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed map[string]int16) *Error {
 	failWhole := func(format string, args ...any) *Error {
 		return faultf(ErrInvalidUpdateVersion, "The update failed for all features since the following feature had an error: "+format, args...)
@@ -135,8 +134,8 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 	return nil
 }
 
-// retireELR leaves partitions as they would be had eligible leaders never been kept: nobody is eligible, which would go
-// stale from now on, and where the ISR is empty the best of those who were is its last member.
+// retireELR clears all ELRs when the feature is disabled, since they would go stale. An empty ISR gets the first
+// eligible replica, because without ELR an ISR is never empty.
 func (o *op) retireELR() (recs []metadata.Record) {
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		candidates := slices.Concat(p.ELR, p.LastKnownELR)
@@ -153,8 +152,8 @@ func (o *op) retireELR() (recs []metadata.Record) {
 	return recs
 }
 
-// minISRForELR pins the cluster-wide minimum ISR and removes those of single brokers, without which
-// eligible leaders would depend on which controller is active.
+// minISRForELR sets a cluster-wide min.insync.replicas and removes per-broker overrides, so that ELRs do not depend on
+// which controller is active.
 func (o *op) minISRForELR() []metadata.Record {
 	const name = "min.insync.replicas"
 	var recs []metadata.Record
@@ -170,9 +169,8 @@ func (o *op) minISRForELR() []metadata.Record {
 	return recs
 }
 
-// Activate begins the work of a controller that has become active, after its term's first entry is applied:
-// brokers get a fresh time of contact, periodic tasks are scheduled, and an empty cluster gets its first
-// records. level is the metadata.version of a new cluster.
+// Activate renews broker sessions, schedules the periodic tasks, aborts any open metadata transaction, and bootstraps
+// an empty cluster at the given metadata.version. Call it after applying the first entry of the new term.
 func (c *Controller) Activate(at At, level metadata.Level) Result {
 	o := c.begin(at)
 	c.active = true
@@ -205,7 +203,7 @@ func (c *Controller) Activate(at At, level metadata.Level) Result {
 	return o.result(true, nil)
 }
 
-// Deactivate says that leadership was lost: soft state is forgotten and what is not committed is undone.
+// Deactivate discards soft state and uncommitted changes after leadership is lost.
 func (c *Controller) Deactivate() {
 	c.active = false
 	c.contacts, c.buckets = map[int32]*contact{}, map[string]*quota.Bucket{}

@@ -8,22 +8,22 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Client is who asks for partitions to be made or removed: that costs from the client's controller mutation quota
-// (KIP-599), one for each partition.
+// Client identifies the requester for the controller mutation quota (KIP-599). Each created or deleted partition costs
+// one token.
 type Client struct {
 	User, ID string
-	// Strict refuses what is beyond the quota. Otherwise it is done, and the client is told how long to wait.
+	// Strict rejects mutations beyond the quota. Otherwise they succeed and the client is throttled.
 	Strict bool
 }
 
 // mutationRate is the quota's key.
 const mutationRate = "controller_mutation_rate"
 
-// idleBuckets is how many buckets are kept before those that are full, and so say nothing, are forgotten.
+// idleBuckets is the bucket count at which idle buckets are evicted.
 const idleBuckets = 1000
 
-// mutationQuota finds the quota that holds for a client, by Kafka's order, and the name of the bucket that it is counted
-// in: a quota of all users, say, is each user's own.
+// mutationQuota resolves a client's quota in Kafka's precedence order and returns its bucket name. Under a default
+// quota, each user or client ID has its own bucket.
 func mutationQuota(img *metadata.Image, client *Client) (rate float64, name string, limited bool) {
 	user, id := metadata.QuotaEntity{EntityType: "user", EntityName: &client.User}, metadata.QuotaEntity{EntityType: "client-id", EntityName: &client.ID}
 	anyUser, anyID := metadata.QuotaEntity{EntityType: "user"}, metadata.QuotaEntity{EntityType: "client-id"}
@@ -40,7 +40,7 @@ func mutationQuota(img *metadata.Image, client *Client) (rate float64, name stri
 	return 0, "", false
 }
 
-// bucket is the client's, filled up to now; false for a client without a quota.
+// bucket returns the client's refilled bucket, or false if it has no quota.
 func (c *Controller) bucket(now time.Time, client *Client) (b *quota.Bucket, limited bool) {
 	img := c.Committed()
 	if img.ClientQuotas().Len() == 0 {
@@ -63,7 +63,7 @@ func (c *Controller) bucket(now time.Time, client *Client) (b *quota.Bucket, lim
 	return b, true
 }
 
-// forgetBuckets lets go of those that have not been used for long enough to be full again, or nearly so.
+// forgetBuckets evicts the buckets that have no debt and have been idle for a full quota window.
 func (c *Controller) forgetBuckets(now time.Time) {
 	window := saturate.Duration(c.opt.Static.Long("controller.quota.window.num"), c.opt.Static.Duration("controller.quota.window.size.seconds"))
 	for name, b := range c.buckets {
@@ -73,8 +73,7 @@ func (c *Controller) forgetBuckets(now time.Time) {
 	}
 }
 
-// charge takes the partitions that one item of a request makes or removes from the client's quota. It counts also when
-// the request is only to be looked at, and when it fails later on.
+// charge deducts partition mutations from the client's quota, even if the request is validate-only or fails later.
 func (o *op) charge(partitions int) *Error {
 	if o.client == nil {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// election says how far a change may go to give a partition a leader.
+// election is a leader election strategy.
 type election int8
 
 const (
@@ -15,23 +15,22 @@ const (
 	electOnline election = iota
 	// electPreferred takes the first replica if it is valid, and else does as electOnline.
 	electPreferred
-	// electUnclean does as electOnline, and in the end takes any live replica.
+	// electUnclean is like electOnline but falls back to any live replica.
 	electUnclean
 )
 
-// partitionChange turns wishes about one partition into a record, or into none when nothing changes. It is
-// filled in, then build is called once. The partition itself is not touched.
+// partitionChange builds a PartitionChangeRecord. Set the target fields, then call build once. It does not modify p.
 type partitionChange struct {
 	topic kafka.UUID
 	p     *metadata.Partition
 	level metadata.Level
-	// mayLead says whether a broker is alive, and its copy of this partition readable.
+	// mayLead reports whether a broker is active and its replica's directory is online.
 	mayLead func(broker int32) bool
 	elr     bool
 	minISR  int
 	how     election
 
-	// Targets: what the partition is to become, in the beginning what it is.
+	// Target state, initialized from p.
 	isr      []int32
 	replicas []int32
 	removing []int32
@@ -56,7 +55,7 @@ func newPartitionChange(topic kafka.UUID, p *metadata.Partition) *partitionChang
 	return b
 }
 
-// build makes the record, nil when nothing changes.
+// build returns the record, or nil if nothing changes.
 func (b *partitionChange) build() *metadata.PartitionChangeRecord {
 	rec := metadata.NewPartitionChange(b.topic, b.p.ID)
 	b.completeReassignment()
@@ -142,7 +141,7 @@ func (b *partitionChange) validLeader(id int32) bool {
 	return slices.Contains(b.isr, id) && slices.Contains(b.replicas, id) && b.mayLead(id)
 }
 
-// choose names the leader the partition is to have. clean is false when the choice may lose data.
+// choose selects the leader. clean is false if the election may lose data.
 func (b *partitionChange) choose() (leader int32, clean bool) {
 	if b.how == electPreferred && len(b.replicas) > 0 && b.validLeader(b.replicas[0]) {
 		return b.replicas[0], true
@@ -164,8 +163,8 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 			}
 		}
 		if len(b.targetELR) == 0 && len(b.targetLast) == 1 && slices.Contains(b.replicas, b.targetLast[0]) && b.mayLead(b.targetLast[0]) {
-			// Where it is the only replica no other can have had more, so this election loses nothing. Kafka calls it
-			// unclean all the same, and a single node would raise that alarm for each partition after each kill.
+			// Electing a sole replica cannot lose data relative to another. Kafka still counts it as unclean, which on
+			// a single node would raise an alert for every partition after every crash.
 			b.isr = []int32{b.targetLast[0]}
 			return b.targetLast[0], len(b.replicas) == 1
 		}
@@ -192,8 +191,8 @@ func (b *partitionChange) elect(rec *metadata.PartitionChangeRecord) {
 	}
 }
 
-// bumpLeaderEpoch names the present leader again when its epoch must rise without a change: replicas
-// were removed, or, at old levels, the ISR shrinks.
+// bumpLeaderEpoch forces a new leader epoch by repeating the current leader. This is needed when replicas are removed
+// and, at old metadata versions, when the ISR shrinks.
 func (b *partitionChange) bumpLeaderEpoch(rec *metadata.PartitionChangeRecord) {
 	if rec.Leader != metadata.LeaderUnchanged {
 		return
@@ -204,7 +203,7 @@ func (b *partitionChange) bumpLeaderEpoch(rec *metadata.PartitionChangeRecord) {
 	}
 }
 
-// noteLastLeader keeps in mind who led when the partition becomes leaderless, and forgets it when one leads.
+// noteLastLeader records the last known leader when a partition goes offline, and clears it on election.
 func (b *partitionChange) noteLastLeader(rec *metadata.PartitionChangeRecord) {
 	if !b.elr {
 		return
@@ -215,8 +214,8 @@ func (b *partitionChange) noteLastLeader(rec *metadata.PartitionChangeRecord) {
 	case rec.Leader >= 0:
 		b.targetLast = nil
 	case len(b.isr) == 0 && len(b.p.ISR) > 0 && len(b.targetLast) == 0:
-		// It had no leader already, its last replica in sync had no directory to lead from: whoever is the last to leave the
-		// in-sync set is the last one known, or nobody would ever lead again.
+		// The partition was already leaderless because its last ISR member's directory was offline. Record that member,
+		// or no replica could be elected again.
 		b.targetLast = []int32{b.p.ISR[0]}
 	}
 }
@@ -248,9 +247,8 @@ func (b *partitionChange) isNothing(rec *metadata.PartitionChangeRecord) bool {
 		rec.LeaderRecoveryState == -1 && rec.EligibleLeaderReplicas == nil && rec.LastKnownELR == nil && rec.Directories == nil
 }
 
-// change begins a change of a partition under the operation's state: who may lead, minimum ISR, and whether
-// the topic permits unclean elections. gone is a broker that counts as dead, back one that counts as alive
-// (-1 for none), whatever the state says.
+// change returns a partitionChange configured from the operation's image. Broker gone is treated as inactive and broker
+// back as active; either may be noBroker.
 func (o *op) change(topic *metadata.Topic, p *metadata.Partition, gone, back int32) *partitionChange {
 	b := newPartitionChange(topic.ID, p)
 	settings := o.settings(topic.Name)

@@ -9,8 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// ring deals out the brokers of one list: within a partition one after another, and from one partition to
-// the next starting one further.
+// ring iterates over brokers round-robin, starting one position further for each partition.
 type ring struct {
 	brokers []int32
 	start   int
@@ -18,7 +17,7 @@ type ring struct {
 	turn    int
 }
 
-// next deals the next broker in this turn (one turn per partition); false when all are dealt.
+// next returns the next broker for the given round (one per partition), or false if all are used.
 func (r *ring) next(turn int) (int32, bool) {
 	if len(r.brokers) == 0 {
 		return 0, false
@@ -58,7 +57,7 @@ type placer struct {
 	random   *rand.Rand
 }
 
-// newPlacer takes the brokers that may hold new replicas: not shutting down, not all cordoned.
+// newPlacer returns a placer over the brokers that are neither shutting down nor fully cordoned.
 func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random *rand.Rand) *placer {
 	p := &placer{random: random}
 	byName := map[string]*rack{}
@@ -99,7 +98,7 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 	return p
 }
 
-// check says whether partitions with this many replicas can be placed.
+// check verifies that there are enough brokers for the replication factor.
 func (p *placer) check(replicas int) *Error {
 	switch {
 	case p.unfenced == 0:
@@ -110,7 +109,7 @@ func (p *placer) check(replicas int) *Error {
 	return nil
 }
 
-// place chooses the replicas of the next partition, leader first. check must have agreed to the number.
+// place returns the next partition's replicas, leader first. check must have succeeded.
 func (p *placer) place(replicas int) []int32 {
 	if p.unfenced > 1 && p.turn > 0 && p.turn%p.unfenced == 0 {
 		p.shuffle()
@@ -150,7 +149,8 @@ func (p *placer) shuffle() {
 	}
 }
 
-// directoryFor is where a new replica on a broker goes: its one directory, else for the broker to choose.
+// directoryFor returns a new replica's directory: the broker's only one, UNASSIGNED if it has several, or MIGRATING if
+// they are unknown.
 func (o *op) directoryFor(id int32) kafka.UUID {
 	b, ok := o.img.Broker(id)
 	switch {

@@ -9,13 +9,13 @@ import (
 // ProducerIDBlock is how many producer ids a broker gets at once.
 const ProducerIDBlock = 1000
 
-// AllocateProducerIDsReply answers AllocateProducerIds: the ids from Start, Length of them.
+// AllocateProducerIDsReply is the allocated block [Start, Start+Length).
 type AllocateProducerIDsReply struct {
 	Start  int64
 	Length int32
 }
 
-// AllocateProducerIDs gives a broker the next block of producer ids. Blocks are never taken back.
+// AllocateProducerIDs allocates the next block of producer IDs to a broker (KIP-730). Blocks are never reused.
 func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsRequest) Result {
 	o := c.begin(at)
 	if _, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch); err != nil {
@@ -26,7 +26,7 @@ func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsReq
 	return o.result(true, AllocateProducerIDsReply{start, ProducerIDBlock})
 }
 
-// RegisterController notes down a controller's addresses and features.
+// RegisterController records a controller's endpoints and supported features (KIP-919).
 func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationRequest) Result {
 	o := c.begin(at)
 	if o.img.MetadataVersion() < metadata.LevelControllerRecords {
@@ -46,7 +46,7 @@ func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationR
 	return o.result(true, nil)
 }
 
-// UnregisterController removes a controller that is no voter. The caller knows the voters.
+// UnregisterController removes a controller's registration. It fails if isVoter is set.
 func (c *Controller) UnregisterController(at At, id int32, isVoter bool) Result {
 	o := c.begin(at)
 	switch _, known := o.img.Controller(id); {

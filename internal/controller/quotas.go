@@ -15,10 +15,10 @@ type AlteredQuota struct {
 	Err    *Error
 }
 
-// AlterClientQuotasReply answers AlterClientQuotas, in the order of the request.
+// AlterClientQuotasReply holds the AlterClientQuotas results in request order.
 type AlterClientQuotasReply struct{ Entries []AlteredQuota }
 
-// quotaKind is how the value of a quota is limited.
+// quotaKind is the numeric type of a quota value.
 type quotaKind int
 
 const (
@@ -31,8 +31,8 @@ var clientQuotaKeys = map[string]quotaKind{"producer_byte_rate": wholeLong, "con
 
 var addressQuotaKeys = map[string]quotaKind{"connection_creation_rate": wholeInt}
 
-// AlterClientQuotas sets and removes quotas. An entity is changed whole or not at all. The caller has seen to it
-// that entities of type ip name an address, or a host that has one: nobody is asked from here.
+// AlterClientQuotas sets and removes quotas, atomically per entity (KIP-546). The caller must validate ip entities,
+// because the controller cannot resolve host names.
 func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest) Result {
 	o := c.begin(at)
 	var reply AlterClientQuotasReply
@@ -121,7 +121,7 @@ func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 		if value >= limit {
 			return faultf(ErrInvalidRequest, "Proposed value for %s is too large for %s.", key, name)
 		}
-		// Numbers that went through arithmetic of clients are rarely exact.
+		// Tolerate floating-point error in client-computed values.
 		if math.Abs(value-math.Round(value)) > 1e-6 {
 			return faultf(ErrInvalidRequest, "%s cannot be a fractional value.", key)
 		}

@@ -8,11 +8,11 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// AlterReassignmentsReply answers AlterPartitionReassignments, in the order of the request.
+// AlterReassignmentsReply holds the AlterPartitionReassignments results in request order.
 type AlterReassignmentsReply struct{ Partitions []PartitionOutcome }
 
-// AlterPartitionAssignments moves partitions to other replicas, or, without replicas, cancels a move. A move
-// ends by itself when the in-sync set allows it, inside any later change of the partition.
+// AlterPartitionAssignments starts reassignments, or cancels those whose replica list is nil (KIP-455). A reassignment
+// completes in the first partition change in which the ISR allows it.
 func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAssignmentsRequest) Result {
 	o := c.begin(at)
 	fixedFactor := req.Version >= 1 && !req.AllowReplicationFactorChange
@@ -52,7 +52,7 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 	}
 	b := o.change(topic, p, nobody, nobody)
 	b.removing, b.adding = without(p.Replicas, target...), without(target, p.Replicas...)
-	// A replica that an unfinished move was adding is still being added when it has not caught up.
+	// A replica added by the previous reassignment stays in the adding set until it joins the ISR.
 	for _, id := range p.AddingReplicas {
 		if slices.Contains(target, id) && !slices.Contains(p.ISR, id) {
 			b.adding = append(b.adding, id)
@@ -90,7 +90,7 @@ func (o *op) checkTarget(target []int32) *Error {
 	return nil
 }
 
-// cancelReassignment goes back to the replicas without those that were being added.
+// cancelReassignment removes the adding replicas and keeps the original ones.
 func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *Error {
 	if !p.Reassigning() {
 		return faultf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
@@ -100,7 +100,7 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	b.adding, b.removing = nil, nil
 	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
 	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
-		return faultf(ErrInvalidReplicaAssignment, "no replica of before is in sync, and unclean.leader.election.enable is false")
+		return faultf(ErrInvalidReplicaAssignment, "no original replica is in the ISR, and unclean.leader.election.enable is false")
 	}
 	if rec := b.build(); rec != nil {
 		o.add(rec)
@@ -108,14 +108,14 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	return nil
 }
 
-// Reassignment is a partition on the move.
+// Reassignment is a partition that is being reassigned.
 type Reassignment struct {
 	Topic     string
 	Partition *metadata.Partition
 }
 
-// ListPartitionReassignments lists the partitions on the move, of the given ones or of all (nil). It reads
-// committed state; what is not known or not on the move is left out.
+// ListPartitionReassignments returns the committed, ongoing reassignments of the requested partitions, or of all if
+// Topics is nil. Unknown partitions are omitted.
 func (c *Controller) ListPartitionReassignments(req *kmsg.ListPartitionReassignmentsRequest) []Reassignment {
 	var out []Reassignment
 	img := c.Committed()

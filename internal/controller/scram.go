@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// The bounds of the iterations of a SCRAM credential.
+// The valid range of a SCRAM credential's iteration count.
 const (
 	MinScramIterations = 4096
 	MaxScramIterations = 16384
@@ -35,18 +35,17 @@ type UserOutcome struct {
 	Err  *Error
 }
 
-// AlterScramReply answers AlterUserScramCredentials: each user once, in the order in which the request first names
-// them, deletions before upsertions.
+// AlterScramReply holds one AlterUserScramCredentials result per user, in request order with deletions first.
 type AlterScramReply struct{ Users []UserOutcome }
 
-// scramAlteration is what a request wants of one user; it may want no more than one thing.
+// scramAlteration is the single change that a request may make for one user.
 type scramAlteration struct {
 	rec metadata.Record
 	err *Error
 }
 
-// AlterUserScramCredentials sets and deletes credentials. A request that names a user twice changes nothing of that
-// user. The salted password itself is not kept.
+// AlterUserScramCredentials sets and deletes credentials (KIP-554). A user who appears twice is left unchanged. The
+// salted password is not stored.
 func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCredentialsRequest) Result {
 	o := c.begin(at)
 	wanted := map[string]*scramAlteration{}
@@ -120,7 +119,7 @@ func (o *op) checkScramUpsertion(u *kmsg.AlterUserSCRAMCredentialsRequestUpserti
 	return nil
 }
 
-// scramRecord is what a server has to know of a password (RFC 5802): enough to check it, not to use it elsewhere.
+// scramRecord derives the StoredKey and ServerKey from the salted password (RFC 5802).
 func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.UserScramCredentialRecord {
 	newHash := scramHash(u.Mechanism)
 	sign := func(text string) []byte {
@@ -135,21 +134,21 @@ func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.Us
 		StoredKey: stored.Sum(nil), ServerKey: sign("Server Key")}
 }
 
-// ScramCredential says which credential a user has: neither salt nor keys are shown.
+// ScramCredential describes a credential without its salt or keys.
 type ScramCredential struct {
 	Mechanism  int8
 	Iterations int32
 }
 
-// DescribedScramUser is one user's credentials, or why they are not shown.
+// DescribedScramUser holds one user's credentials or error.
 type DescribedScramUser struct {
 	User        string
 	Credentials []ScramCredential
 	Err         *Error
 }
 
-// DescribeUserScramCredentials lists the credentials of an image: of the named users, in that order and each once, or of
-// all, by name, when none is named.
+// DescribeUserScramCredentials returns one result per requested user, in request order. If no users are given, it
+// returns all, sorted by name.
 func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserSCRAMCredentialsRequest) []DescribedScramUser {
 	found := map[string][]ScramCredential{}
 	var all, users []string

@@ -32,7 +32,7 @@ func (s *schedules) begin(now time.Time, static *config.Broker) {
 	}
 }
 
-// NextDeadline is when Tick has something to do; false for a controller that is not active.
+// NextDeadline returns when Tick is next due, or false if the controller is inactive.
 func (c *Controller) NextDeadline() (at time.Time, ok bool) {
 	if !c.active {
 		return time.Time{}, false
@@ -55,11 +55,11 @@ func (c *Controller) NextDeadline() (at time.Time, ok bool) {
 	return at, !at.IsZero()
 }
 
-// Fenced says in a Tick's Reply which broker was fenced, and why.
+// Fenced is the Reply of a Tick that fenced a broker.
 type Fenced struct {
 	Broker int32
 	Epoch  int64
-	// Refused is true when its connection was lost and its listener refuses; false when its session ran out.
+	// Refused is true if the broker's listener refused connections, and false if its session expired.
 	Refused bool
 }
 
@@ -110,9 +110,8 @@ func (c *Controller) Tick(at At) Result {
 	return o.result(false, nil)
 }
 
-// Resume is called before Tick by a host that may have stood still: a stopped process, a paused machine, a slow disk. The
-// time by which its look at the sessions is overdue does not count against them, since no heartbeat could be heard in it.
-// Otherwise a controller that wakes would fence every broker at once, and no partition would have a leader.
+// Resume extends broker sessions by the time that the controller was stalled, for example by SIGSTOP or a slow disk.
+// Otherwise it would fence every broker for heartbeats that it could not receive. Call it before Tick.
 func (c *Controller) Resume(now time.Time) {
 	due := c.schedules.stale
 	late := now.Sub(due)
@@ -127,8 +126,8 @@ func (c *Controller) Resume(now time.Time) {
 	c.schedules.stale = now
 }
 
-// staleBroker is the first unfenced broker whose session has run out. One that was never heard of since
-// this controller is active has its session from the first look on.
+// staleBroker returns the first unfenced broker whose session has expired, or nil. It starts a session for any that has
+// none.
 func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {
 	for id, b := range c.img.Brokers().All() {
 		if b.Fenced {

@@ -14,26 +14,25 @@ import (
 	"github.com/stelelog/stele/internal/saturate"
 )
 
-// Principals stand in tokens as Kafka writes them: "User:alice".
+// Tokens store principals in Kafka's format, such as "User:alice".
 
 // userPrincipal is the only type of principal that may renew tokens.
 const userPrincipal = "User"
 
-// TokenReply answers the requests that change a delegation token: the token as it is now, and its HMAC, which is
-// the token's password. Times are in milliseconds of Unix time.
+// TokenReply holds a delegation token and its HMAC, which is its password (KIP-48). Times are Unix milliseconds.
 type TokenReply struct {
 	Token metadata.DelegationTokenRecord
 	HMAC  []byte
 }
 
-// tokenHMAC is the password of a token, which every node that knows the secret can compute and no record holds.
+// tokenHMAC derives a token's password from the shared secret. It is never stored.
 func tokenHMAC(secret, tokenID string) []byte {
 	mac := hmac.New(sha512.New, []byte(secret))
 	mac.Write([]byte(tokenID))
 	return mac.Sum(nil)
 }
 
-// tokenSecret is delegation.token.secret.key, or why there are no tokens.
+// tokenSecret returns delegation.token.secret.key, or an error if tokens are unavailable.
 func (o *op) tokenSecret() (string, *Error) {
 	secret := o.c.opt.Static.String("delegation.token.secret.key")
 	switch {
@@ -45,7 +44,7 @@ func (o *op) tokenSecret() (string, *Error) {
 	return secret, nil
 }
 
-// lifetime is what is asked for (milliseconds; 0 and less: as long as may be), no longer than the setting of that name.
+// lifetime returns the requested milliseconds capped by the named setting. Values <= 0 select the cap.
 func (o *op) lifetime(asked int64, setting string) time.Duration {
 	longest := o.c.opt.Static.Duration(setting)
 	if asked > 0 && asked < longest.Milliseconds() {
@@ -54,7 +53,7 @@ func (o *op) lifetime(asked int64, setting string) time.Duration {
 	return longest
 }
 
-// CreateDelegationToken makes a token for owner, whom requester may make one for: the caller has seen to that.
+// CreateDelegationToken creates a token for owner. The caller must have authorized requester.
 func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationTokenRequest, owner, requester string) Result {
 	o := c.begin(at)
 	secret, err := o.tokenSecret()
@@ -78,7 +77,7 @@ func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationToke
 	return o.boundedResult(TokenReply{*rec, tokenHMAC(secret, rec.TokenID)})
 }
 
-// findToken is the token with that HMAC, if principal may renew it and it has not expired.
+// findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer.
 func (o *op) findToken(given []byte, principal string) (*metadata.DelegationTokenRecord, *Error) {
 	secret, err := o.tokenSecret()
 	if err != nil {
@@ -102,7 +101,7 @@ func (o *op) findToken(given []byte, principal string) (*metadata.DelegationToke
 	return found, nil
 }
 
-// reissue writes a token whole, with another time of expiry but never one beyond its last.
+// reissue rewrites a token with a new expiry time, capped at its MaxTimestamp.
 func (o *op) reissue(token *metadata.DelegationTokenRecord, expires time.Time) Result {
 	rec := *token
 	rec.ExpirationTimestamp = min(rec.MaxTimestamp, expires.UnixMilli())
@@ -110,7 +109,7 @@ func (o *op) reissue(token *metadata.DelegationTokenRecord, expires time.Time) R
 	return o.result(true, TokenReply{Token: rec})
 }
 
-// RenewDelegationToken lets a token live on, as long as asked for or as long as may be.
+// RenewDelegationToken extends a token by the requested period, capped at delegation.token.expiry.time.ms.
 func (c *Controller) RenewDelegationToken(at At, req *kmsg.RenewDelegationTokenRequest, principal string) Result {
 	o := c.begin(at)
 	token, err := o.findToken(req.HMAC, principal)
@@ -120,7 +119,7 @@ func (c *Controller) RenewDelegationToken(at At, req *kmsg.RenewDelegationTokenR
 	return o.reissue(token, at.Now.Add(o.lifetime(req.RenewTimeMillis, "delegation.token.expiry.time.ms")))
 }
 
-// ExpireDelegationToken sets when a token ends: so long from now, or, for a negative time, at once.
+// ExpireDelegationToken makes a token expire after the requested period, or immediately if that is negative.
 func (c *Controller) ExpireDelegationToken(at At, req *kmsg.ExpireDelegationTokenRequest, principal string) Result {
 	o := c.begin(at)
 	token, err := o.findToken(req.HMAC, principal)
@@ -136,7 +135,7 @@ func (c *Controller) ExpireDelegationToken(at At, req *kmsg.ExpireDelegationToke
 	return o.reissue(token, at.Now.Add(saturate.Millis(req.ExpiryPeriodMillis)))
 }
 
-// expireTokens removes tokens whose time is over. more says that it was cut short.
+// expireTokens removes expired tokens and reports whether work remains.
 func (o *op) expireTokens() (more bool) {
 	now := o.now.UnixMilli()
 	var recs []metadata.Record
@@ -154,7 +153,7 @@ func (o *op) expireTokens() (more bool) {
 	return more
 }
 
-// DescribeDelegationTokens lists the tokens of an image that visible lets through, with their HMACs under secret.
+// DescribeDelegationTokens returns the tokens for which visible returns true, with their HMACs.
 func DescribeDelegationTokens(image *metadata.Image, secret string, visible func(*metadata.DelegationTokenRecord) bool) []TokenReply {
 	var out []TokenReply
 	for id, rec := range image.DelegationTokens().All() {
@@ -165,7 +164,7 @@ func DescribeDelegationTokens(image *metadata.Image, secret string, visible func
 	return out
 }
 
-// SplitPrincipal takes a principal apart that was written as "User:alice".
+// SplitPrincipal splits a principal such as "User:alice" into type and name.
 func SplitPrincipal(text string) (kind, name string) {
 	kind, name, _ = strings.Cut(text, ":")
 	return kind, name

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// errTooManyRecords refuses a request as soon as it has asked for too much: the controller is everybody's.
-var errTooManyRecords = faultf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting, which is all that one may have: ask for fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
+// errTooManyRecords aborts an oversized request early, so that it cannot stall the controller.
+var errTooManyRecords = faultf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
 
 // CreatedTopic is the outcome for one topic.
 type CreatedTopic struct {
@@ -27,11 +27,10 @@ type CreatedTopic struct {
 	Err     *Error
 }
 
-// CreateTopicsReply answers CreateTopics. Names that are refused at the door stand after all others.
+// CreateTopicsReply holds the CreateTopics results, with duplicate and reserved names last.
 type CreateTopicsReply struct{ Topics []CreatedTopic }
 
-// CreateTopics makes topics; all that succeed are one batch. The caller has taken out what the principal
-// may not create.
+// CreateTopics creates the valid topics in one atomic batch. The caller must remove unauthorized topics first.
 func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 	o := c.begin(at)
 	var reply CreateTopicsReply
@@ -45,7 +44,7 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 		}
 	}
 	if total > MaxRecordsPerRequest {
-		return failed(faultf(ErrPolicyViolation, "%d partitions in one request, at most %d are possible: ask for fewer at a time, and add partitions afterwards", total, MaxRecordsPerRequest))
+		return failed(faultf(ErrPolicyViolation, "%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards", total, MaxRecordsPerRequest))
 	}
 	for i := range req.Topics {
 		t := &req.Topics[i]
@@ -141,7 +140,7 @@ func (o *op) checkName(name string) *Error {
 	if !strings.ContainsAny(name, "._") {
 		return nil
 	}
-	// Metrics read . as _, so two such names must not differ in this alone.
+	// Metric names replace "." with "_", so topic names that differ only in those characters collide.
 	if o.metricNames == nil {
 		o.metricNames = map[string]string{}
 		for other := range o.img.Topics().All() {
@@ -246,7 +245,7 @@ func (o *op) checkAssignment(replicas []int32, factor int) *Error {
 	return nil
 }
 
-// newPartition is a partition at its start: its live replicas are in sync, the first of them leads.
+// newPartition returns a new partition's record. Its active replicas form the ISR, and the first is leader.
 func (o *op) newPartition(topic kafka.UUID, id int32, replicas []int32) *metadata.PartitionRecord {
 	rec := &metadata.PartitionRecord{PartitionID: id, TopicID: topic, Replicas: replicas, Leader: metadata.NoLeader}
 	for _, r := range replicas {
@@ -263,17 +262,17 @@ func (o *op) newPartition(topic kafka.UUID, id int32, replicas []int32) *metadat
 	return rec
 }
 
-// DeletedTopic is the outcome for one topic; Name is empty when an unknown id was asked for.
+// DeletedTopic is the result for one topic. Name is empty if the topic ID is unknown.
 type DeletedTopic struct {
 	Name    string
 	TopicID kafka.UUID
 	Err     *Error
 }
 
-// DeleteTopicsReply answers DeleteTopics.
+// DeleteTopicsReply holds the DeleteTopics results.
 type DeleteTopicsReply struct{ Topics []DeletedTopic }
 
-// DeleteTopics removes topics by name or by id. The caller has taken out what the principal may not delete.
+// DeleteTopics deletes topics by name or ID. The caller must remove unauthorized topics first.
 func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 	if !c.opt.Static.Bool("delete.topic.enable") {
 		return failed(faultf(ErrTopicDeletionDisabled, "delete.topic.enable is false"))
@@ -349,7 +348,7 @@ type GrownTopic struct {
 	Err  *Error
 }
 
-// CreatePartitionsReply answers CreatePartitions, names given twice last.
+// CreatePartitionsReply holds the CreatePartitions results, with duplicate names last.
 type CreatePartitionsReply struct{ Topics []GrownTopic }
 
 // CreatePartitions adds partitions to topics.
@@ -391,7 +390,7 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	more := int(t.Count) - now
 	switch {
 	case more <= 0:
-		return faultf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were asked for", t.Topic, now, t.Count)
+		return faultf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, now, t.Count)
 	case more > MaxRecordsPerRequest:
 		return faultf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
 	case t.Assignment != nil && len(t.Assignment) != more:

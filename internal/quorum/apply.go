@@ -16,11 +16,11 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// machine is the controller and its place in the metadata log. Committed entries are replayed into it; while it is
-// active it proposes, and replays at once, what the controller makes of requests.
+// machine connects the controller to the metadata log. A standby replays committed entries; the active controller
+// replays its own records as it proposes them.
 //
-// Invariant: the controller has replayed everything below replayed. While active, that is the end of the log with all
-// that was proposed; else it is what was applied.
+// Invariant: the controller has replayed all offsets below replayed. That is the end of the proposed entries while
+// active, and of the applied entries otherwise.
 type machine struct {
 	controller *controller.Controller
 	node       *node
@@ -29,23 +29,24 @@ type machine struct {
 	level      metadata.Level                 // metadata.version of a new cluster
 
 	replayed int64
-	// active: leader, and everything of earlier leaders is applied. What follows counts while it is.
+	// active is set on a leader that has applied all entries of earlier terms. The following fields are valid only
+	// then.
 	active    bool
-	term      uint64 // the leadership it is active in
+	term      uint64 // term of activation
 	lastIndex uint64 // of the entry that ends at replayed
-	proposed  int    // entries of those that were proposed since the last drain
-	begun     uint64 // index of the last entry the controller began with
+	proposed  int    // entries proposed since the last drain
+	begun     uint64 // index of the last activation entry
 
-	// waiting are those whose records are on their way, reading those without any; both in order of index.
+	// waiting holds pending writes and reading holds pending reads, both in index order.
 	waiting, reading []waiter
-	asked            uint64 // the last question whether this is still the leader
+	asked            uint64 // sequence number of the last ReadIndex request
 }
 
-// waiter is a request whose answer leaves when index is committed. Without records of its own nobody but this leader has
-// seen it, which may be deposed and not know: then a majority must have said that it follows it, after it was computed.
+// waiter is a request that completes when index is committed. A request without records also needs a later ReadIndex
+// confirmation, because the leader may have been deposed without knowing.
 type waiter struct {
 	index  uint64
-	asked  uint64 // the question that must be answered, 0: none
+	asked  uint64 // ReadIndex request to wait for, or 0
 	r      *Request
 	result controller.Result
 	err    error
@@ -57,7 +58,7 @@ func newMachine(c *controller.Controller, n *node, level metadata.Level, logger 
 	return m
 }
 
-// load starts from the snapshot at that place.
+// load initializes the controller from the snapshot at the given position.
 func (m *machine) load(fsys vfs.FS, dir string, at position) error {
 	if at.EndOffset > 0 {
 		img, err := readImage(fsys, filepath.Join(dir, at.snapshotID().file()), at)
@@ -87,10 +88,10 @@ func readImage(fsys vfs.FS, name string, at position) (*metadata.Image, error) {
 	return delta.Apply(at.EndOffset-1, int32(at.Term)), nil
 }
 
-// publish shows the newest committed image to readers.
+// publish makes the latest committed image visible to readers.
 func (m *machine) publish() { m.image.Store(m.controller.Committed()) }
 
-// known says whether the leader's high watermark is: that takes a committed entry of its own term.
+// known reports whether the high watermark is known. A leader must first commit an entry of its own term.
 func (m *machine) known() bool {
 	if !m.node.leading() {
 		return m.node.applied.EndOffset > 0
@@ -98,24 +99,23 @@ func (m *machine) known() bool {
 	return m.node.applied.Term == m.node.term
 }
 
-// apply takes a committed entry: it is replayed if the controller did not make it itself, and those who wait for it
-// are answered.
+// apply replays a committed entry, unless it was replayed when proposed, and completes its waiters.
 func (m *machine) apply(c committed) error {
 	if c.Place.EndOffset > m.replayed {
 		if err := m.replay(c.Batch); err != nil {
 			return err
 		}
-		// While active, an entry of raft's own behind all that was proposed.
+		// While active, this is an entry that raft itself appended after all proposals.
 		m.lastIndex = c.Place.Index
 	}
 	m.controller.CommittedTo(c.Place.EndOffset)
-	// Who is answered may look at once.
+	// Publish first, so that callers can read their own writes.
 	m.publish()
 	m.answer(c.Place.Index)
 	return nil
 }
 
-// replay lets the controller follow a batch of the log, which begins where it stands.
+// replay passes a batch, which must start at m.replayed, to the controller.
 func (m *machine) replay(b record.Batch) error {
 	if b.BaseOffset() != m.replayed {
 		return fmt.Errorf("batch at offset %d to replay, the controller is at %d", b.BaseOffset(), m.replayed)
@@ -148,7 +148,7 @@ func decodeRecords(b record.Batch) ([]metadata.Record, error) {
 	return recs, it.Err()
 }
 
-// answer lets go of those who waited for index or an earlier one, now that index is committed.
+// complete finishes the requests that wait for entries up to the committed index.
 func (m *machine) answer(index uint64) {
 	for len(m.waiting) > 0 && m.waiting[0].index <= index {
 		m.waiting[0].finish()
@@ -157,7 +157,7 @@ func (m *machine) answer(index uint64) {
 	m.release(index)
 }
 
-// release lets go of those without records who wait for nothing any more.
+// release finishes the confirmed reads up to index.
 func (m *machine) release(index uint64) {
 	for len(m.reading) > 0 && m.reading[0].index <= index && m.reading[0].asked == 0 {
 		m.reading[0].finish()
@@ -165,7 +165,7 @@ func (m *machine) release(index uint64) {
 	}
 }
 
-// ask asks the other voters whether they follow this leader, if somebody waits for that who has come since it was asked last.
+// confirmReads issues a ReadIndex request if reads have arrived since the last one.
 func (m *machine) ask() error {
 	if n := len(m.reading); n == 0 || m.reading[n-1].asked <= m.asked {
 		return nil
@@ -173,7 +173,8 @@ func (m *machine) ask() error {
 	return m.askAgain()
 }
 
-// askAgain asks for all who wait. It is for other voters than before, whose answers to earlier questions may be none.
+// reconfirmReads issues a ReadIndex request for all pending reads. It is also needed after a voter change, when earlier
+// requests may never complete.
 func (m *machine) askAgain() error {
 	if len(m.reading) == 0 {
 		return nil
@@ -182,7 +183,7 @@ func (m *machine) askAgain() error {
 	return m.node.askLeading(m.asked)
 }
 
-// confirmed says that a majority followed this leader when, or after, it asked.
+// confirmed handles a majority's confirmation of the given ReadIndex request and all earlier ones.
 func (m *machine) confirmed(asked uint64) {
 	for i := range m.reading {
 		if m.reading[i].asked <= asked {
@@ -203,7 +204,7 @@ func (w waiter) finish() {
 	}
 }
 
-// abandon tells all who wait that their records may be lost.
+// abandon fails all pending requests with ErrNotController. Their records may or may not commit.
 func (m *machine) abandon() {
 	waiting := append(m.waiting, m.reading...)
 	m.waiting, m.reading = nil, nil
@@ -212,14 +213,15 @@ func (m *machine) abandon() {
 	}
 }
 
-// moved notices that the leadership the controller is active in is over.
+// resignIfDeposed deactivates the controller if its term of leadership has ended.
 func (m *machine) moved() {
 	if m.active && (!m.node.leading() || m.node.term != m.term) {
 		m.resign()
 	}
 }
 
-// resign ends the activity: what was not committed is forgotten here, and comes back by apply if the next leader has it.
+// resign deactivates the controller and discards uncommitted state. Entries that the next leader commits are replayed
+// by apply.
 func (m *machine) resign() {
 	m.active = false
 	m.abandon()
@@ -228,8 +230,8 @@ func (m *machine) resign() {
 	m.proposed = 0
 }
 
-// activate makes the controller active once the leader has applied its own first entry, and with that everything
-// before. It says whether it did, and so proposed.
+// activate activates the controller once the leader has applied the first entry of its term. It reports whether it did,
+// in which case there may be proposals to drain.
 func (m *machine) activate(now time.Time) (bool, error) {
 	if m.active || !m.node.leading() || m.node.applied.Term != m.node.term && !mutantActiveEarly {
 		return false, nil
@@ -244,10 +246,10 @@ func (m *machine) activate(now time.Time) (bool, error) {
 	return true, err
 }
 
-// serving says whether the controller is active and what it began with is committed.
+// serving reports whether the controller is active and its activation records are committed.
 func (m *machine) serving() bool { return m.active && m.node.applied.Index >= m.begun }
 
-// catchUp replays what raft appended by itself behind what the controller proposed, and counts from there.
+// catchUp replays the entries that raft itself appended after the controller's proposals.
 func (m *machine) catchUp() error {
 	s := m.node.store
 	m.lastIndex, m.proposed = s.runs.lastIndex(), 0
@@ -259,7 +261,7 @@ func (m *machine) catchUp() error {
 	})
 }
 
-// verify checks, after a drain, that the log holds what the controller replayed, where it replayed it.
+// verify checks after a drain that the log's offsets match those that the controller replayed.
 func (m *machine) verify() error {
 	if !m.active || !m.node.leading() || m.node.term != m.term {
 		return nil
@@ -270,7 +272,7 @@ func (m *machine) verify() error {
 	return m.catchUp()
 }
 
-// handle runs requests, each on what the one before it made, and parks their answers.
+// handle runs requests in order, each seeing the effects of the previous ones, and queues their responses.
 func (m *machine) handle(asked []*Request, now time.Time) error {
 	if mutantStaleProposal {
 		return m.handleTogether(asked, now)
@@ -298,7 +300,7 @@ func (m *machine) handleTogether(asked []*Request, now time.Time) error {
 	return nil
 }
 
-// park takes what a request came to, and keeps its answer until it may leave.
+// park proposes a request's records and queues its response until they commit or leadership is confirmed.
 func (m *machine) park(r *Request, result controller.Result, err error, now time.Time) error {
 	if err == nil {
 		err2 := m.take(result, now)
@@ -331,7 +333,7 @@ func (m *machine) park(r *Request, result controller.Result, err error, now time
 	return nil
 }
 
-// compute runs a request's function. It changes nothing of the cluster, so a mistake in it costs only its own request.
+// compute runs a request. Requests do not mutate metadata, so a panic fails only that request.
 func (m *machine) compute(r *Request, now time.Time) (result controller.Result, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -342,10 +344,10 @@ func (m *machine) compute(r *Request, now time.Time) (result controller.Result, 
 	return r.Run(m.controller, now, m.replayed)
 }
 
-// nextDeadline is when tick has something to do.
+// nextDeadline returns when tick is next due.
 func (m *machine) nextDeadline() (time.Time, bool) { return m.controller.NextDeadline() }
 
-// tick does what is due by the clock, a bounded part of it at a time.
+// tick runs up to groupLimit of the controller's due timer tasks.
 func (m *machine) tick(now time.Time) error {
 	m.controller.Resume(now)
 	for range groupLimit {
@@ -366,14 +368,13 @@ func (m *machine) tick(now time.Time) error {
 	return nil
 }
 
-// recordsError says that the controller made records that cannot be written; nothing of them was.
+// recordsError means that a result could not be encoded as batches. Nothing was written.
 type recordsError struct{ err error }
 
 func (e *recordsError) Error() string { return "records cannot be written: " + e.err.Error() }
 func (e *recordsError) Unwrap() error { return e.err }
 
-// take proposes the records of a result and replays them, in as few batches as they fit. ErrNotController and
-// *recordsError mean that nothing was taken.
+// proposeResult proposes and replays a result's records. On ErrNotController or *recordsError, nothing was proposed.
 func (m *machine) take(result controller.Result, now time.Time) error {
 	batches, err := m.build(result, now)
 	if err != nil {
@@ -384,7 +385,7 @@ func (m *machine) take(result controller.Result, now time.Time) error {
 		var stale *staleProposalError
 		if errors.As(err, &stale) || errors.Is(err, raft.ErrProposalDropped) {
 			if i > 0 {
-				return fmt.Errorf("raft refused batch %d of an operation after it took the first: %w", i, err)
+				return fmt.Errorf("raft rejected batch %d of an operation after accepting the first: %w", i, err)
 			}
 			return ErrNotController
 		}
@@ -407,7 +408,7 @@ type built struct {
 	records []metadata.Record
 }
 
-// build makes batches of a result's records: one if it is atomic, else as many as their size asks for.
+// build encodes a result's records in as few batches as possible, and in exactly one if it is atomic.
 func (m *machine) build(result controller.Result, now time.Time) ([]built, error) {
 	if len(result.Records) == 0 {
 		return nil, nil

@@ -11,15 +11,15 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// Errors of changes of the membership (KIP-853).
+// Voter change errors (KIP-853).
 var (
-	// ErrDuplicateVoter: the node is a voter already, perhaps under another directory: that one is removed first.
+	// ErrDuplicateVoter: the node ID is already a voter. If its directory ID differs, remove the old voter first.
 	ErrDuplicateVoter = errors.New("the node is a voter already")
 	// ErrVoterNotFound: there is no voter of that node and directory.
 	ErrVoterNotFound = errors.New("there is no such voter")
-	// ErrVoterUnreachable: who is to be a voter does not answer, so the quorum could stand still if it were.
-	ErrVoterUnreachable = errors.New("the new voter is not reached")
-	// ErrOtherQuorum: who is to be a voter has a metadata log that is not known to be this quorum's.
+	// ErrVoterUnreachable: the new voter does not respond, so adding it could stall the quorum.
+	ErrVoterUnreachable = errors.New("the new voter is unreachable")
+	// ErrOtherQuorum: the new voter has a metadata log that may belong to a different quorum.
 	ErrOtherQuorum = errors.New("the new voter belongs to another quorum")
 	// ErrChangePending: another change of the membership is under way.
 	ErrChangePending = errors.New("another change of the voters is under way")
@@ -27,19 +27,19 @@ var (
 	ErrLastVoter = errors.New("it is the only voter")
 )
 
-// memberChange is a change of the membership on its way. One is at a time.
+// memberChange is the single voter change in flight.
 type memberChange struct {
-	context []byte // names the outcome, and by that the entry
+	context []byte // encoded new voter set; identifies the entry
 	done    func(error)
 }
 
-// AddVoter makes v a voter, and returns when that is committed. It is asked of the leader (ErrNotController elsewhere), for
-// a node whose controller runs, with a directory that was never a voter's: see Mesh.Reach.
+// AddVoter adds v and waits for the change to commit. Non-leaders return ErrNotController. v must be running with a
+// directory that has never voted; see PeerTransport.Reach.
 func (h *Host) AddVoter(ctx context.Context, v Voter) error {
 	return h.changeVoters(ctx, func(done func(error)) { h.core.AddVoter(v, done) })
 }
 
-// RemoveVoter takes a vote away, and returns when that is committed. The leader itself may be removed; it steps down then.
+// RemoveVoter removes a voter and waits for the change to commit. A leader that is removed steps down.
 func (h *Host) RemoveVoter(ctx context.Context, nodeID int32, directoryID kafka.UUID) error {
 	return h.changeVoters(ctx, func(done func(error)) { h.core.RemoveVoter(nodeID, directoryID, done) })
 }
@@ -63,7 +63,7 @@ func (h *Host) changeVoters(ctx context.Context, begin func(done func(error))) e
 	}
 }
 
-// AddVoter is Host.AddVoter, which is over when done hears of it.
+// AddVoter is the asynchronous form of Host.AddVoter. It calls done with the result.
 func (c *Core) AddVoter(v Voter, done func(error)) {
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		if slices.ContainsFunc(now, func(o Voter) bool { return o.VoterID == v.VoterID }) {
@@ -74,7 +74,7 @@ func (c *Core) AddVoter(v Voter, done func(error)) {
 	})
 }
 
-// RemoveVoter is Host.RemoveVoter, which is over when done hears of it.
+// RemoveVoter is the asynchronous form of Host.RemoveVoter. It calls done with the result.
 func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error)) {
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
 		i := slices.IndexFunc(now, func(o Voter) bool { return o.VoterID == nodeID && o.VoterDirectoryID == directoryID })
@@ -113,7 +113,7 @@ func (c *Core) changeVoters(done func(error), plan func(now []Voter) ([]Voter, [
 	c.change = &memberChange{context: context, done: done}
 }
 
-// changed follows a committed change of the membership, if the entry is one.
+// changed handles a committed voter change and reports whether e is one.
 func (c *Core) changed(e *pb.Entry) bool {
 	if e.GetType() == pb.EntryNormal {
 		return false
@@ -132,7 +132,7 @@ func (c *Core) changed(e *pb.Entry) bool {
 	return true
 }
 
-// abandonChange ends a change whose leadership is over: it may still get committed.
+// abandonChange fails the pending voter change after leadership is lost. The change may still commit.
 func (c *Core) abandonChange() {
 	if c.change != nil {
 		done := c.change.done

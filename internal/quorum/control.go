@@ -9,11 +9,11 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// raftPayloadTag is the tagged field in which a control record carries what only raft knows: the entry's type (one
-// byte) and its data. Kafka's readers skip it.
+// raftPayloadTag is the control record's tagged field that holds the raft entry type (one byte) and data. Kafka ignores
+// it.
 const raftPayloadTag = 1000
 
-// maxControlBytes bounds what a compressed control batch, which nobody should write, may unpack to.
+// maxControlBytes limits the decompressed size of a control batch, which is normally uncompressed.
 const maxControlBytes = 8 << 20
 
 // controlRecord is rec with its type, for record.NewControlBatch.
@@ -21,7 +21,7 @@ func controlRecord(rec metadata.ControlRecord) record.ControlRecord {
 	return record.ControlRecord{Type: record.ControlType(rec.ControlType()), Value: metadata.AppendControl(nil, rec)}
 }
 
-// controlBatch is a batch of one control record with its place in the log.
+// controlBatch returns a batch of one control record at the given offset and epoch.
 func controlBatch(offset int64, epoch int32, timestamp int64, rec metadata.ControlRecord) record.Batch {
 	b := record.NewControlBatch(timestamp, controlRecord(rec))
 	b.SetBaseOffset(offset)
@@ -51,18 +51,18 @@ func onlyControl(b record.Batch) (metadata.ControlRecord, error) {
 	return found, it.Err()
 }
 
-// leaderChange is a LeaderChange that names nobody: a control record has to be the same on every voter, and raft's
-// empty entry does not say who leads.
+// leaderChange returns a LeaderChange with leader ID -1. The record must be identical on every voter, and raft's empty
+// entry does not identify the leader.
 func leaderChange(unknown codec.Tags) *metadata.LeaderChange {
 	return &metadata.LeaderChange{LeaderID: -1, Unknown: unknown}
 }
 
-// raftTag makes the tagged field with raft's part.
+// raftTag wraps a raft payload in a tagged field.
 func raftTag(payload []byte) codec.Tags {
 	return codec.Tags{{Number: raftPayloadTag, Value: payload}}
 }
 
-// raftPayload is raft's part among the tagged fields of a control record; ok is false if it has none.
+// raftPayload returns the raft payload in a control record's tagged fields, if any.
 func raftPayload(tags codec.Tags) (payload []byte, ok bool) {
 	i := slices.IndexFunc(tags, func(t codec.Tag) bool { return t.Number == raftPayloadTag })
 	if i < 0 {
@@ -71,7 +71,7 @@ func raftPayload(tags codec.Tags) (payload []byte, ok bool) {
 	return tags[i].Value, true
 }
 
-// encodeVoters is the body of a Voters control record, which is also how a membership change names its outcome.
+// encodeVoters returns the body of a Voters control record, also used as the context of a raft configuration change.
 func encodeVoters(voters []Voter) []byte {
 	return metadata.AppendControl(nil, &metadata.Voters{Voters: voters})
 }

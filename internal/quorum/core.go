@@ -18,47 +18,47 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// Core is one voter of the quorum and its controller without goroutines and clocks: all that a Host decides. A Host drives
-// it with the machine's time and network, a simulator with its own.
+// Core is one voter and its controller, with time and network injected. Host drives it in production, and the simulator
+// in tests.
 //
-// It belongs to one goroutine, which calls Begin and then Turn, again and again: at the latest at Deadline, and after
-// anything else it told the core. An error of any of its methods means that its disk can no longer be trusted: Abandon and
-// Close follow. Admit, Status, Committed, Fetch and FetchSnapshot may be called concurrently.
+// One goroutine calls Begin, and then Turn after every input and no later than Deadline. After any error the storage
+// cannot be trusted, and the caller must call Abandon and Close. Admit, Status, Committed, Fetch and FetchSnapshot are
+// safe for concurrent use.
 type Core struct {
 	o         Options
 	log       *slog.Logger
 	board     *statusBoard
 	observers *observers
 
-	full         atomic.Bool // the disk is, and everything waits for room
+	full         atomic.Bool // blocked on a full disk
 	kraftVersion int16
 
 	node    *node
 	machine *machine
 	keeper  *keeper
 	mirror  metadata.QuorumState // as last written
-	// nextTick is when raft's clock moves on.
+	// nextTick is the time of the next raft tick.
 	nextTick time.Time
-	// canvassing is when this voter stands for election out of turn, canvasses how often it still does; see canvass.
+	// Time of the next early campaign and number of attempts left; see scheduleCampaign.
 	canvassing time.Time
 	canvasses  int
 	served     bool                  // it was active, or has followed a leader
-	change     *memberChange         // of the voters, nil if none is under way
-	met        map[uint64]Voter      // those whom this controller has met before it knew the voters, by raft id
-	heard      map[uint64]voterTimes // of the other voters in this leader's reign, by raft id
+	change     *memberChange         // pending voter change, or nil
+	met        map[uint64]Voter      // peers seen before the voter set was known, by raft ID
+	heard      map[uint64]voterTimes // other voters' activity in this term, by raft ID
 	successors map[uint64]successor  // by the raft id of the voter that each may replace
 	ticks      uint64                // raft ticks since the start
 }
 
-// Request is a Do on its way.
+// Request is a pending Host.Do call.
 type Request struct {
-	// Run computes what is to be appended; see Host.Do.
+	// Run computes the records and reply; see Host.Do.
 	Run func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error)
-	// Done hears the reply or the error, once, on the goroutine that owns the core.
+	// Done is called once with the result, on the goroutine that owns the Core.
 	Done func(reply any, err error)
 }
 
-// OpenCore reads back this voter's state, log and newest snapshot, as Open does. Nothing happens before Begin.
+// OpenCore recovers the voter's state, log and latest snapshot. The Core is idle until Begin.
 func OpenCore(o Options) (*Core, error) {
 	if o.Now == nil {
 		o.Now = time.Now
@@ -121,7 +121,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	return c, nil
 }
 
-// Begin starts to vote, to lead and to answer. The only voter of a quorum leads when it returns.
+// Begin starts participating in the quorum. A sole voter is leader when it returns.
 func (c *Core) Begin() error {
 	if err := c.settle(); err != nil {
 		return err
@@ -131,8 +131,7 @@ func (c *Core) Begin() error {
 			return err
 		}
 	} else {
-		// Either all have just started, and nobody's silence has to be waited out, or there is a leader, and nobody who
-		// hears it listens to this voter.
+		// Campaigning early is safe: if a leader exists, its followers reject the pre-vote.
 		c.canvass()
 	}
 	c.nextTick = c.o.Now().Add(c.tickInterval())
@@ -141,9 +140,8 @@ func (c *Core) Begin() error {
 
 func (c *Core) tickInterval() time.Duration { return c.o.Config.ElectionTimeout / ticksPerElection }
 
-// Turn is one round: it moves raft's clock on if it is time to, lets raft do what it has ready (drain: save, then send, then
-// apply), and, while active, proposes what was asked for and drains again: all that was proposed together is one write
-// and one sync.
+// Turn runs one event loop iteration: it ticks raft if due, drains it (persist, send, apply), proposes the requests and
+// drains again. All proposals of a call share one write and fsync.
 func (c *Core) Turn(asked []*Request) error {
 	now := c.o.Now()
 	if !now.Before(c.nextTick) {
@@ -168,7 +166,7 @@ func (c *Core) Turn(asked []*Request) error {
 	return c.settle()
 }
 
-// Deadline is when there is something to do even if nothing comes in.
+// Deadline returns when Turn must next be called if there is no input.
 func (c *Core) Deadline() time.Time {
 	next := c.nextTick
 	if at, ok := c.machine.nextDeadline(); ok && at.Before(next) {
@@ -180,14 +178,15 @@ func (c *Core) Deadline() time.Time {
 	return next
 }
 
-// Abandon tells all who wait that what they asked for may be lost, and shows no more leadership.
+// Abandon fails all pending requests and publishes an inactive status.
 func (c *Core) Abandon() {
 	c.machine.abandon()
 	c.abandonChange()
 	c.board.update(func(s *Status) { s.closing, s.Active = true, false })
 }
 
-// Close waits for a snapshot that is being written and closes the log. err is why the core ended, nil if it was asked to.
+// Close waits for any snapshot write and closes the log. err is the failure that stopped the Core, or nil on a clean
+// shutdown.
 func (c *Core) Close(err error) error {
 	c.keeper.wait()
 	if err == nil {
@@ -196,33 +195,33 @@ func (c *Core) Close(err error) error {
 	return errors.Join(err, c.node.store.log.Close())
 }
 
-// Status is the quorum as of now.
+// Status returns the current quorum status.
 func (c *Core) Status() *Status { return c.board.get() }
 
-// Log is the metadata log, whose views may be read.
+// Log returns the metadata log, for reading only.
 func (c *Core) Log() *log.Log { return c.node.store.log }
 
-// Committed is the newest committed image.
+// Committed returns the latest committed image.
 func (c *Core) Committed() *metadata.Image { return c.machine.image.Load() }
 
-// Fetch and FetchSnapshot are as Host's.
+// Fetch handles an observer's Fetch received on the named listener.
 func (c *Core) Fetch(ctx context.Context, req *kmsg.FetchRequest, listener string) *kmsg.FetchResponse {
 	return c.observers.fetch(ctx, req, listener)
 }
 
-// FetchSnapshot answers a FetchSnapshot that came in on the named listener.
+// FetchSnapshot handles a FetchSnapshot received on the named listener.
 func (c *Core) FetchSnapshot(req *kmsg.FetchSnapshotRequest, listener string) *kmsg.FetchSnapshotResponse {
 	return c.observers.fetchSnapshot(req, listener)
 }
 
-// setEndpoints says where this node's controller listeners are.
+// setEndpoints sets this node's controller endpoints.
 func (c *Core) setEndpoints(endpoints []metadata.VoterEndpoint) {
 	c.o.Endpoints = endpoints
 	c.board.update(func(s *Status) { s.Voters = c.endpoints(c.node.voters) })
 }
 
-// waitForRoom pauses while the disk is full: a leader answers nobody, a follower is one vote and one copy less. One
-// that has not begun to serve does not wait, but fails its start.
+// waitForDiskSpace blocks the voter for one retry interval on a full disk and reports whether to retry. During startup
+// it returns false, so that startup fails.
 func (c *Core) waitForRoom() bool {
 	if !c.served || c.o.Pause == nil {
 		return false
@@ -233,21 +232,21 @@ func (c *Core) waitForRoom() bool {
 	return c.o.Pause(roomInterval)
 }
 
-// roomInterval is how often a full disk is tried again.
+// diskFullRetryInterval is the delay between write attempts on a full disk.
 const roomInterval = 100 * time.Millisecond
 
-// canvassInterval is how long one voter waits for another's election out of turn, canvassTries how often it tries.
+// campaignStagger separates the voters' early campaigns; campaignTries limits each voter's attempts.
 const (
 	canvassInterval = 50 * time.Millisecond
 	canvassTries    = 20
 )
 
-// canvass makes this voter stand for election soon, because there is no leader and nobody's silence has to be waited
-// out: this process has just started, or the leader's has ended. The voters take turns, in the order of their ids.
+// scheduleCampaign schedules a campaign ahead of the election timeout, at startup or when the leader's process has
+// exited. Voters are staggered by node ID.
 func (c *Core) canvass() {
 	turn := 0
 	if len(c.node.voters) == 0 {
-		return // nobody's vote, yet
+		return // not a voter yet
 	}
 	for _, v := range c.node.voters {
 		if v.VoterID < c.o.Identity.NodeID && raftIDOf(v) != c.node.leader {
@@ -257,7 +256,7 @@ func (c *Core) canvass() {
 	c.canvassing, c.canvasses = c.o.Now().Add(time.Duration(turn+1)*canvassInterval), canvassTries
 }
 
-// stand campaigns when it is time to. It is over once a leader is known; else raft's own timeout goes on.
+// maybeCampaign starts a scheduled early campaign if it is due and no leader is known.
 func (c *Core) stand(now time.Time) error {
 	if c.canvasses == 0 || now.Before(c.canvassing) {
 		return nil
@@ -274,7 +273,7 @@ func (c *Core) stand(now time.Time) error {
 	return c.node.campaign()
 }
 
-// propose computes, appends and replays what was asked for, and what is due by the clock.
+// propose runs the requests and due timer tasks, and appends their records.
 func (c *Core) propose(now time.Time, asked []*Request) error {
 	if !c.machine.active {
 		for _, r := range asked {
@@ -294,7 +293,7 @@ func (c *Core) propose(now time.Time, asked []*Request) error {
 	return c.settle()
 }
 
-// settle lets raft do all it has ready, and follows what that means for the controller and those who watch.
+// settle drains raft and updates the controller and the published status.
 func (c *Core) settle() error {
 	for {
 		err := c.node.drain(follower{send: c.send, restored: c.restored, moved: c.machine.moved, applied: c.applied, confirmed: c.machine.confirmed})
@@ -317,7 +316,7 @@ func (c *Core) settle() error {
 	return c.writeMirror()
 }
 
-// follow notices a change of leader or epoch.
+// noteLeaderChange resets per-term state if the leader or epoch changed, and reports whether it did.
 func (c *Core) follow() (changed bool) {
 	s := c.board.get()
 	leaderID := c.leaderID()
@@ -333,7 +332,7 @@ func (c *Core) follow() (changed bool) {
 	return true
 }
 
-// leaderID is the node that leads, -1 while nobody is known.
+// leaderID returns the leader's node ID, or -1 if unknown.
 func (c *Core) leaderID() int32 {
 	if c.node.leader == 0 {
 		return -1
@@ -346,10 +345,10 @@ func (c *Core) leaderID() int32 {
 	return -1
 }
 
-// publish shows what is known now, if it is news.
+// publish updates the Status if it has changed.
 func (c *Core) publish(changed bool) {
 	s := c.board.get()
-	// A new leader does not know how far its predecessor had committed before its own first entry is.
+	// A new leader does not know the high watermark until it commits an entry of its own term.
 	hw := int64(-1)
 	if c.machine.known() {
 		hw = c.node.applied.EndOffset
@@ -388,7 +387,7 @@ func (c *Core) writeMirror() error {
 	return nil
 }
 
-// applied takes a committed entry.
+// applied handles a committed entry.
 func (c *Core) applied(e committed) error {
 	c.keeper.grew(len(e.Batch))
 	if c.changed(e.Entry) && c.node.leading() {
@@ -399,7 +398,7 @@ func (c *Core) applied(e committed) error {
 	return c.machine.apply(e)
 }
 
-// restored takes over a snapshot that the leader sent.
+// restored loads a snapshot installed from the leader.
 func (c *Core) restored(at position) error {
 	if err := c.keeper.reload(c.o.Now()); err != nil {
 		return err
@@ -410,7 +409,7 @@ func (c *Core) restored(at position) error {
 	return nil
 }
 
-// endpoints is voters with this node's own endpoints as they are now.
+// endpoints returns a copy of voters with this node's current endpoints.
 func (c *Core) endpoints(voters []Voter) []Voter {
 	out := append([]Voter(nil), voters...)
 	for i := range out {

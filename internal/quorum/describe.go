@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// DescribeQuorum answers who leads, who votes, who watches, and how far each of them is. It may be called
-// concurrently; it waits for the owning goroutine.
+// DescribeQuorum returns the leader and the progress of voters and observers (KIP-595, KIP-836). It waits for the event
+// loop and is safe for concurrent use.
 func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumRequest) (*kmsg.DescribeQuorumResponse, error) {
 	resp := req.ResponseKind().(*kmsg.DescribeQuorumResponse)
 	places, err := h.voterPlaces(ctx)
@@ -22,7 +22,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 		return nil, err
 	}
 	status := h.core.Status()
-	// A request is about the one partition and nothing else, or none of it is answered.
+	// Unless the request names only the metadata partition, every partition in it fails.
 	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
 	for _, t := range req.Topics {
 		topic := kmsg.NewDescribeQuorumResponseTopic()
@@ -56,7 +56,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 	return resp, nil
 }
 
-// message is what goes with an error, from version 2 on; with none it is empty.
+// message returns the ErrorMessage field: nil before version 2, and empty if err is nil.
 func message(version int16, err error) *string {
 	var text string
 	switch {
@@ -68,14 +68,13 @@ func message(version int16, err error) *string {
 	return &text
 }
 
-// voterTimes is when a voter answered this leader last, when it last had all that the leader had, and the leader's last
-// index at the answer.
+// voterTimes holds when a voter last responded and was last caught up, and the leader's last index at that response.
 type voterTimes struct {
 	heard, caughtUp time.Time
 	last            uint64
 }
 
-// hear notes, on a leader, the answer of a voter: what a fetch is in Kafka.
+// recordResponse updates a voter's times on the leader. Append and heartbeat responses stand in for KRaft fetches.
 func (c *Core) hear(m *pb.Message) {
 	if t := m.GetType(); t != pb.MsgAppResp && t != pb.MsgHeartbeatResp || !c.node.leading() {
 		return
@@ -100,13 +99,13 @@ func (c *Core) hear(m *pb.Message) {
 	c.heard[m.GetFrom()] = times
 }
 
-// voterPlace is what the leader knows of a voter.
+// voterProgress is the leader's view of one voter.
 type voterPlace struct {
-	end   int64 // of its log, -1 if unknown
+	end   int64 // log end offset, or -1
 	times voterTimes
 }
 
-// voterPlaces is what the leader knows of each voter, by raft id.
+// votersProgress returns the progress of all voters, by raft ID.
 func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
 	found := make(chan map[uint64]voterPlace, 1)
 	err := h.post(func() error {
@@ -136,7 +135,7 @@ func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
 	}
 }
 
-// describeVoters lists the voters. One that has not answered this leader yet has no times.
+// describeVoters lists the voters. Timestamps are -1 until a voter responds to this leader.
 func describeVoters(s *Status, places map[uint64]voterPlace) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for _, v := range s.Voters {
@@ -152,7 +151,7 @@ func describeVoters(s *Status, places map[uint64]voterPlace) []kmsg.DescribeQuor
 	return out
 }
 
-// milliOr is a moment on the wire, -1 for none.
+// milliOr returns t in Unix milliseconds, or -1 if t is zero.
 func milliOr(t time.Time) int64 {
 	if t.IsZero() {
 		return -1

@@ -7,10 +7,10 @@ import (
 	"github.com/stelelog/stele/internal/controller"
 )
 
-// Errors of requests, named as Kafka's. The server has the table of their codes.
+// Request errors, named after Kafka's. Package server maps them to protocol codes.
 var (
-	// ErrNotController: this node does not lead the quorum, or not any more, or its records did not get committed
-	// while it did; they may still be.
+	// ErrNotController: this node is not the active controller. If it lost leadership mid-request, the records may
+	// still commit.
 	ErrNotController = controller.ErrNotController
 	// ErrNotLeaderOrFollower: the metadata log's leader is another node.
 	ErrNotLeaderOrFollower = errors.New("not the leader of the metadata log")
@@ -18,11 +18,11 @@ var (
 	ErrBrokerNotAvailable = errors.New("controller is not available")
 	// ErrInconsistentClusterID: the request names another cluster.
 	ErrInconsistentClusterID = errors.New("request is for another cluster")
-	// ErrInvalidRequest: a field of the request has a value it cannot have.
+	// ErrInvalidRequest: a request field has an invalid value.
 	ErrInvalidRequest = errors.New("invalid request")
 	// ErrUnknownTopicOrPartition: only __cluster_metadata-0 is served here.
 	ErrUnknownTopicOrPartition = errors.New("not the metadata log")
-	// ErrSnapshotNotFound: there is no such snapshot, or no more.
+	// ErrSnapshotNotFound: the snapshot does not exist or was deleted.
 	ErrSnapshotNotFound = errors.New("snapshot not found")
 	// ErrPositionOutOfRange: the position is not inside the snapshot.
 	ErrPositionOutOfRange = errors.New("position is not inside the snapshot")
@@ -30,33 +30,33 @@ var (
 	ErrClosed = errors.New("quorum host is closed")
 )
 
-// FencedLeaderEpochError says that the asker's leader epoch is over.
+// FencedLeaderEpochError means that the request's leader epoch is older than the current one.
 type FencedLeaderEpochError struct{ Asked, Current int32 }
 
 func (e *FencedLeaderEpochError) Error() string {
 	return fmt.Sprintf("leader epoch %d is fenced, it is %d now", e.Asked, e.Current)
 }
 
-// UnknownLeaderEpochError says that the asker knows of a later leader epoch than we do.
+// UnknownLeaderEpochError means that the request's leader epoch is newer than the current one.
 type UnknownLeaderEpochError struct{ Asked, Current int32 }
 
 func (e *UnknownLeaderEpochError) Error() string {
 	return fmt.Sprintf("leader epoch %d is not known here, it is %d", e.Asked, e.Current)
 }
 
-// PanicError says that a request's own code panicked (Kafka's UNKNOWN_SERVER_ERROR). Nothing was changed.
+// PanicError means that a request handler panicked (UNKNOWN_SERVER_ERROR). The metadata is unchanged.
 type PanicError struct{ Value any }
 
 func (e *PanicError) Error() string { return fmt.Sprintf("request panicked: %v", e.Value) }
 
-// NoRoomError says that a request waited in vain, Err how, while the disk of the metadata log was full.
+// DiskFullError means that a request expired while the metadata log's disk was full. Err is the context's error.
 type NoRoomError struct {
 	Dir string
 	Err error
 }
 
 func (e *NoRoomError) Error() string {
-	return fmt.Sprintf("the disk of the metadata log in %s is full; changes go on by themselves when there is room: %v", e.Dir, e.Err)
+	return fmt.Sprintf("the disk of the metadata log in %s is full; metadata changes resume when space is freed: %v", e.Dir, e.Err)
 }
 
 func (e *NoRoomError) Unwrap() error { return e.Err }

@@ -17,24 +17,24 @@ import (
 // checkpoint. Both are written here.
 const bootstrapName = "bootstrap.checkpoint"
 
-// FormatOptions say what a metadata directory is formatted for.
+// FormatOptions configures Format.
 type FormatOptions struct {
 	FS       vfs.FS
 	Dir      string // the metadata directory; it exists
 	Identity Identity
 	// Voters are all members of the new quorum with their directory ids, this node among them.
 	Voters []Voter
-	// Bootstrap is what the cluster begins with: FeatureLevel of metadata.version first.
+	// Bootstrap holds the cluster's initial records, starting with the metadata.version feature level.
 	Bootstrap []metadata.Record
 	Now       func() time.Time // nil: time.Now
 }
 
-// ErrFormatted says that a directory holds the state of a quorum already.
+// ErrFormatted means that the directory already has quorum state.
 var ErrFormatted = errors.New("the metadata directory is formatted already")
 
-// Format writes what a voter needs to start: the bootstrap records and, last, the quorum's state, whose presence says
-// that all is there. meta.properties is not its business. It fails with ErrFormatted where that state exists, so that
-// no vote is ever forgotten; an interrupted Format may be repeated.
+// Format writes the bootstrap records and then the quorum state, which marks completion, so an interrupted Format can
+// be retried. It does not write meta.properties. It returns ErrFormatted rather than overwrite existing state, which
+// could forget a vote.
 func Format(o FormatOptions) error {
 	if !slices.ContainsFunc(o.Voters, func(v Voter) bool {
 		return v.VoterID == o.Identity.NodeID && v.VoterDirectoryID == o.Identity.DirectoryID
@@ -44,8 +44,7 @@ func Format(o FormatOptions) error {
 	return format(o, initialState(o.Identity, o.Voters))
 }
 
-// FormatNoVoter is Format for a controller that belongs to no quorum yet (Voters stays empty): it has no vote, and what
-// the quorum sends it when it is added as a voter makes it one.
+// FormatNoVoter is like Format with an empty voter set. The controller cannot vote until a quorum adds it.
 func FormatNoVoter(o FormatOptions) error {
 	return format(o, state{self: o.Identity, membership: &pb.ConfState{}})
 }
@@ -91,18 +90,18 @@ func format(o FormatOptions, st state) error {
 	return writeState(o.FS, dir, &st)
 }
 
-// bootstrapLevel is the metadata.version among bootstrap records, which must name one.
+// bootstrapLevel returns the metadata.version in the bootstrap records, or an error if there is none.
 func bootstrapLevel(records []metadata.Record) (metadata.Level, error) {
 	for _, rec := range records {
 		if f, ok := rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureMetadataVersion {
 			return metadata.Level(f.FeatureLevel), nil
 		}
 	}
-	return 0, errors.New("bootstrap records do not say which metadata.version the cluster begins with")
+	return 0, errors.New("bootstrap records do not specify metadata.version")
 }
 
-// readBootstrap is the metadata.version among the bootstrap records in a metadata directory: those of the 0-0
-// checkpoint if it has any, else of bootstrap.checkpoint, else the newest.
+// readBootstrap returns the bootstrap metadata.version from the 0-0 checkpoint, falling back to bootstrap.checkpoint
+// and then to the latest level.
 func readBootstrap(fsys vfs.FS, dir string) (metadata.Level, error) {
 	for _, name := range []string{filepath.Join(partitionDir(dir), SnapshotID{}.file()), filepath.Join(dir, bootstrapName)} {
 		var records []metadata.Record
@@ -122,9 +121,9 @@ func readBootstrap(fsys vfs.FS, dir string) (metadata.Level, error) {
 	return metadata.LevelLatest, nil
 }
 
-// initialState is the quorum state of a voter that has never voted. The log's first batch gets raft index 2: whoever
-// knows nothing of the quorum is then at an index no log reaches down to, and is sent a snapshot, which brings the
-// membership; from entries alone it could take itself for the only voter.
+// initialState returns the state of a newly formatted voter. The first batch gets raft index 2, which forces an empty
+// node to start from a snapshot and so learn the full voter set. From log entries alone it could conclude that it is
+// the only voter.
 func initialState(self Identity, voters []Voter) state {
 	start := position{Index: 1}
 	members := &pb.ConfState{}

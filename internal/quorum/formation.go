@@ -16,16 +16,16 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// A quorum of several voters forms itself: each voter makes up the id of its directory, asks the others for theirs,
-// and writes its state only when every voter has stated the same whole set of (node, directory), or one has it on disk.
-// So each has the whole set on disk before it votes for the first time, and a disk that is emptied later is a stranger
-// to all who have it (see Identity). From then on a majority is enough.
+// Quorum formation: each voter generates a directory ID and polls the others for theirs. It writes its state only when
+// all voters report the same set of (node, directory) pairs, or one has already persisted a set. Every voter thus
+// stores the full set before it first votes, and a disk that is wiped later is recognized as a different voter (see
+// Identity). After formation, a majority suffices.
 
-// formingName is the file that says that a metadata directory waits for its quorum to be formed. It is gone when the
-// quorum's state is there; a directory with neither has lost its state, and must not vote again.
+// formingName is the marker file of a directory that awaits quorum formation. It is removed once the quorum state
+// exists. A directory with neither has lost its state and must not vote again.
 const formingName = "quorum-forming"
 
-// MarkForming leaves word in a new metadata directory that its quorum is yet to be formed.
+// MarkForming marks a new metadata directory as awaiting quorum formation.
 func MarkForming(fsys vfs.FS, dir string) error {
 	if err := fsys.MkdirAll(partitionDir(dir), 0o755); err != nil {
 		return err
@@ -36,7 +36,7 @@ func MarkForming(fsys vfs.FS, dir string) error {
 	return vfs.WriteFileAtomic(fsys, filepath.Join(partitionDir(dir), formingName), []byte("version=1\n"))
 }
 
-// Forming says whether a metadata directory waits for its quorum to be formed.
+// Forming reports whether a metadata directory awaits quorum formation. It removes a stale marker.
 func Forming(fsys vfs.FS, dir string) (bool, error) {
 	_, err := fsys.Stat(filepath.Join(partitionDir(dir), formingName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -45,14 +45,14 @@ func Forming(fsys vfs.FS, dir string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	// The state was written, and the word to be taken back when the process ended.
+	// The process may have crashed between writing the state and removing the marker.
 	if _, err := fsys.Stat(filepath.Join(partitionDir(dir), stateFileName)); err == nil {
 		return false, Formed(fsys, dir)
 	}
 	return true, nil
 }
 
-// Formed takes the word of MarkForming back, after Format.
+// Formed removes MarkForming's marker. Call it after Format.
 func Formed(fsys vfs.FS, dir string) error {
 	if err := fsys.Remove(filepath.Join(partitionDir(dir), formingName)); err != nil {
 		return err
@@ -60,21 +60,21 @@ func Formed(fsys vfs.FS, dir string) error {
 	return fsys.SyncDir(partitionDir(dir))
 }
 
-// Formation is what one voter has heard of the others while a quorum is formed, and what it makes of that. It knows no
-// network; whoever drives it brings what others state and asks for a decision. One goroutine at a time may use it.
+// Formation is one voter's state machine for quorum formation. It does no IO: the caller passes peers' statements to
+// Observe and polls Decide. It is not safe for concurrent use.
 type Formation struct {
 	self   func() Voter
 	ids    []int32 // of all voters, sorted
 	voters map[int32]heardVoter
-	// result is the set once it is agreed on: from then on this voter states it, whatever it hears.
+	// result is the agreed voter set. Once set, it is the one that this voter reports.
 	result  []Voter
 	written bool  // result is on disk
-	refused error // the quorum is there already, without this disk
+	refused error // set if the quorum was formed without this directory
 }
 
-// Statement is what a controller says of itself with each request and answer of this quorum's own.
+// Statement is the self-description that a controller includes in every QuorumPeer request and response.
 type Statement struct {
-	Voters []byte // the voters it would form a quorum of, or has formed it of, empty if it does not know all
+	Voters []byte // encoded proposed or actual voter set; empty until all are known
 	Formed bool   // Voters are on disk
 	Self   []byte
 }
@@ -86,13 +86,13 @@ func NewFormation(self func() Voter, ids []int32) *Formation {
 	return &Formation{self: self, ids: ids, voters: map[int32]heardVoter{}}
 }
 
-// Statement is what this voter says now.
+// Statement returns this voter's current statement.
 func (f *Formation) Statement() Statement {
 	return Statement{Voters: f.candidate(), Formed: f.written, Self: encodeVoters([]Voter{f.self()})}
 }
 
-// Decide returns the voters once they are agreed on: what Format is to write. Until then it says for whom it waits.
-// *EmptiedDiskError means that it is too late.
+// Decide returns the agreed voters, to be passed to Format. Until there is agreement, waitsFor describes the missing
+// peers. It returns *EmptiedDiskError if the quorum was formed without this directory.
 func (f *Formation) Decide() (voters []Voter, waitsFor string, err error) {
 	if f.refused == nil {
 		f.result = f.agreed()
@@ -100,15 +100,15 @@ func (f *Formation) Decide() (voters []Voter, waitsFor string, err error) {
 	return f.result, f.waitsFor(), f.refused
 }
 
-// Wrote says that the agreed set is on disk: from now on this voter states it as formed.
+// MarkWritten records that the agreed set is on disk, so that later statements have Formed set.
 func (f *Formation) Wrote() { f.written = true }
 
-// heardVoter is what a voter said last.
+// peerStatement is a peer's latest statement.
 type heardVoter struct {
 	voter  Voter
-	stated []Voter // the set it would form, or has formed, nil if it does not know all
+	stated []Voter // its proposed or actual voter set, or nil
 	formed bool
-	// past are directories it said it had before: what comes late of those is not believed.
+	// past holds the peer's earlier directory IDs. Delayed statements from them are ignored.
 	past map[kafka.UUID]bool
 }
 
@@ -122,7 +122,7 @@ func members(voters []Voter) string {
 	return strings.Join(parts, " ")
 }
 
-// Heard takes what a controller with that identity stated.
+// Observe records a peer's statement.
 func (f *Formation) Heard(from Identity, st Statement) {
 	stated, formed := st.Voters, st.Formed
 	me := f.self()
@@ -160,13 +160,13 @@ func (f *Formation) Heard(from Identity, st Statement) {
 		}
 	}
 	f.voters[from.NodeID] = next
-	// One that has formed none, or whose set cannot be read, says nothing about this disk.
+	// An empty or undecodable voter set is no evidence against this directory.
 	if formed && len(next.stated) > 0 && !slices.ContainsFunc(next.stated, func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID }) {
 		f.refused = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 	}
 }
 
-// set is all voters, nil while one has not been heard of.
+// set returns all voters, or nil if any is still unknown.
 func (f *Formation) set() []Voter {
 	var all []Voter
 	for _, id := range f.ids {
@@ -181,7 +181,7 @@ func (f *Formation) set() []Voter {
 	return all
 }
 
-// candidate is what this voter states.
+// candidate returns the encoded voter set that this voter proposes.
 func (f *Formation) candidate() []byte {
 	if f.result != nil {
 		return encodeVoters(f.result)
@@ -192,7 +192,7 @@ func (f *Formation) candidate() []byte {
 	return nil
 }
 
-// agreed is the set to write, nil while there is none.
+// agreed returns the agreed voter set, or nil.
 func (f *Formation) agreed() []Voter {
 	for _, h := range f.voters {
 		if h.formed && len(h.stated) > 0 {
@@ -211,7 +211,7 @@ func (f *Formation) agreed() []Voter {
 	return set
 }
 
-// waitsFor says for whom, in words.
+// waitsFor describes the peers that block agreement.
 func (f *Formation) waitsFor() string {
 	var parts []string
 	set := f.set()
@@ -220,9 +220,9 @@ func (f *Formation) waitsFor() string {
 		switch {
 		case id == f.self().VoterID:
 		case !ok:
-			parts = append(parts, fmt.Sprintf("voter %d is not heard of yet", id))
+			parts = append(parts, fmt.Sprintf("voter %d has not responded yet", id))
 		case set != nil && len(h.stated) == 0:
-			parts = append(parts, fmt.Sprintf("voter %d has not heard of all voters yet", id))
+			parts = append(parts, fmt.Sprintf("voter %d has not reached all voters yet", id))
 		case set != nil && members(h.stated) != members(set):
 			parts = append(parts, fmt.Sprintf("voter %d would form the quorum of %s, this one of %s", id, members(h.stated), members(set)))
 		}
@@ -230,18 +230,19 @@ func (f *Formation) waitsFor() string {
 	return strings.Join(parts, "; ")
 }
 
-// EmptiedDiskError says that a quorum is there already, and knows this node by another directory or not at all.
+// EmptiedDiskError means that the quorum already exists and does not include this node's directory.
 type EmptiedDiskError struct {
 	Self  Voter
-	Voter int32 // who said so
+	Voter int32 // the peer that reported it
 }
 
 func (e *EmptiedDiskError) Error() string {
-	return fmt.Sprintf("voter %d says that the quorum was formed without node %d's directory %s: a metadata directory that was emptied must not vote again", e.Voter, e.Self.VoterID, e.Self.VoterDirectoryID)
+	return fmt.Sprintf("voter %d reports that the quorum was formed without node %d's directory %s: a metadata directory that was emptied must not vote again", e.Voter, e.Self.VoterID, e.Self.VoterDirectoryID)
 }
 
-// Form waits until the listed voters, by node id, agree on who they are, and returns them: what Format is to write.
-// waiting is told for whom it waits, whenever that changes. *EmptiedDiskError means that it is too late.
+// Form blocks until the given nodes agree on the voter set, and returns it for Format. waiting is called when the
+// description of the missing peers changes. It returns *EmptiedDiskError if the quorum was formed without this
+// directory.
 func (m *Mesh) Form(ctx context.Context, ids []int32, waiting func(string)) ([]Voter, error) {
 	f := NewFormation(func() Voter { return m.self }, ids)
 	m.mu.Lock()
@@ -280,17 +281,17 @@ func (m *Mesh) Form(ctx context.Context, ids []int32, waiting func(string)) ([]V
 	}
 }
 
-// Wrote says that the agreed set is on disk: from now on this voter states it as formed.
+// MarkWritten records that the agreed set is on disk, so that later statements have Formed set.
 func (m *Mesh) Wrote() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.formation.Wrote()
 }
 
-// formInterval is how often the other voters are asked while a quorum is formed.
+// formInterval is the polling interval during quorum formation.
 const formInterval = 50 * time.Millisecond
 
-// ask asks each of the other voters what it knows, again and again.
+// poll exchanges statements with the other voters until ctx is done.
 func (m *Mesh) ask(ctx context.Context, f *Formation) {
 	conns := map[int32]*wire.Conn{}
 	defer func() {
@@ -313,7 +314,7 @@ func (m *Mesh) ask(ctx context.Context, f *Formation) {
 				}
 				if told[id] != err.Error() && ctx.Err() == nil {
 					told[id] = err.Error()
-					m.o.Logger.Debug("voter not reached", "voter", id, "address", m.o.Addresses[id], "cause", err)
+					m.o.Logger.Debug("voter unreachable", "voter", id, "address", m.o.Addresses[id], "cause", err)
 				}
 			}
 		}
@@ -342,8 +343,8 @@ func (m *Mesh) askOne(ctx context.Context, f *Formation, id int32, conns map[int
 	resp := answer.(*wire.QuorumPeerResponse)
 	from := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID || from.NodeID != id {
-		m.o.Logger.Warn("another answers at a voter's address", "voter", id, "address", m.o.Addresses[id], "there", from.String(), "cluster", m.o.Identity.ClusterID)
-		return fmt.Errorf("%s answers", from)
+		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(), "cluster", m.o.Identity.ClusterID)
+		return fmt.Errorf("unexpected peer: %s", from)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -351,7 +352,7 @@ func (m *Mesh) askOne(ctx context.Context, f *Formation, id int32, conns map[int
 	return nil
 }
 
-// hear takes what another controller stated; mu is held.
+// observe passes a peer's statement to the formation in progress, if any. The caller holds mu.
 func (m *Mesh) hear(from Identity, st Statement) {
 	if m.formation == nil {
 		return

@@ -1,8 +1,14 @@
-// Package quorum keeps the metadata log: it hosts raft, whose log that is, and the controller, whose state machine
-// runs on it, and shows the log to its observers.
+// Package quorum replicates the metadata log with etcd raft, runs the controller on it, and serves it to observers over
+// Kafka's Fetch and FetchSnapshot APIs. Start with [Core.Turn]; mapping.go describes how raft entries are stored as
+// Kafka batches.
 //
-// One goroutine owns raft and the controller. Whatever comes in waits in a queue for it; see loop. The log's bytes
-// and the published Status may be read by anybody.
+// Invariants: term, vote and entries are durable before any message that depends on them is sent. A write completes
+// only after it commits, and a read only after a majority confirms leadership. Observers see only committed batches. A
+// voter is identified by node and directory ID, so a wiped disk never votes as its predecessor.
+//
+// One goroutine, the [Host]'s event loop, owns raft and the controller. Log views, committed images and [Status] may be
+// read from any goroutine. PeerTransport.mu is acquired before sendQueue.mu or statusBoard.mu; those and observers.mu
+// are leaf locks.
 package quorum
 
 import (
@@ -23,8 +29,8 @@ type Config struct {
 	SegmentBytes int32         // metadata.log.segment.bytes
 	SegmentMs    int64         // metadata.log.segment.ms
 	Snapshots    SnapshotRules // when to snapshot, and how much to keep
-	// ElectionTimeout is controller.quorum.election.timeout.ms: how long followers bear with a silent leader, up to
-	// twice as long.
+	// ElectionTimeout is controller.quorum.election.timeout.ms. A follower campaigns after one to two times this
+	// interval without contact from a leader.
 	ElectionTimeout time.Duration
 }
 
@@ -42,25 +48,26 @@ func (c Config) complete() Config {
 	return c
 }
 
-// Options is what a host is made with. FS, Dir, Identity and Controller.Rand are required.
+// Options configures a Host or Core. FS, Dir, Identity and Controller.Rand are required.
 type Options struct {
 	FS       vfs.FS
 	Dir      string // the metadata directory; the log lies in its __cluster_metadata-0
 	Identity Identity
-	// Controller is what the hosted controller is made with.
+	// Controller configures the hosted controller.
 	Controller controller.Options
 	Config     Config
-	// Endpoints are this node's own controller listeners, named in answers. SetEndpoints changes them.
+	// Endpoints are this node's advertised controller listeners. SetEndpoints changes them.
 	Endpoints []metadata.VoterEndpoint
 	// Transport reaches the other voters; nil if there are none.
 	Transport Transport
-	// ErrorCode is the table from errors to protocol codes, the server's.
+	// ErrorCode maps errors to protocol error codes.
 	ErrorCode func(error) int16
-	// NeedRoom hears, on the goroutine that must not wait, that the disk of the metadata log is full; nil: nobody.
+	// OnDiskFull, if set, is called on the event loop when the metadata disk fills up. It must not block.
 	NeedRoom func()
-	// Pause waits that long while the disk is full; false: no more. A Host has one; without any, a full disk is an error.
+	// Pause sleeps between retries on a full disk and returns false to give up. Host supplies a default; for a Core,
+	// nil makes a full disk fatal.
 	Pause func(time.Duration) bool
-	// Beside runs the writing of a snapshot, whose outcome SnapshotWritten takes over; nil: a goroutine of its own.
+	// Background runs a snapshot write, whose result SnapshotWritten collects. The default starts a goroutine.
 	Beside func(work func())
 	Now    func() time.Time // nil: time.Now
 	Logger *slog.Logger     // nil: slog.Default()
@@ -71,13 +78,13 @@ const (
 	ticksPerElection = 10
 	// maxBatchBytes is the largest batch of the metadata log.
 	maxBatchBytes = 8 << 20
-	// queueLength is how many requests wait before those who bring them do.
+	// queueLength is the number of queued requests at which Do blocks.
 	queueLength = 1024
 	// groupLimit is how many queued requests share one write to disk.
 	groupLimit = 256
 )
 
-// Host runs one voter of the quorum and its controller: a Core with the machine's time.
+// Host runs a Core on its own goroutine, in real time.
 type Host struct {
 	core *Core
 
@@ -90,10 +97,10 @@ type Host struct {
 	failed error // why the loop ended; to be read after done
 }
 
-// request is a Request that somebody waits for.
+// request is a Request with a blocked caller.
 type request struct {
 	Request
-	ctx   context.Context // whoever asked waits until its end
+	ctx   context.Context // the caller's context
 	reply any
 	err   error
 	done  chan struct{}
@@ -108,9 +115,8 @@ func newRequest(ctx context.Context, fn func(c *controller.Controller, now time.
 	return r
 }
 
-// Open reads back this voter's state, log and newest snapshot. The directory must be formatted (ErrNotFormatted) and
-// this node's own (*ForeignDiskError); a state that contradicts itself is refused (*CorruptStateError,
-// *LostEntriesError). Nothing runs before Start.
+// Open recovers the voter's state, log and latest snapshot. It fails with ErrNotFormatted, *ForeignDiskError,
+// *CorruptStateError or *LostEntriesError if the directory is unusable. The Host is idle until Start.
 func Open(o Options) (*Host, error) {
 	h := &Host{
 		queue: make(chan *request, queueLength), posts: make(chan func() error),
@@ -139,11 +145,11 @@ func (h *Host) pause(d time.Duration) bool {
 	}
 }
 
-// Start begins to vote, to lead and to answer. The only voter of a quorum leads before it is asked twice.
+// Start starts the event loop. A sole voter becomes leader before it handles the first request.
 func (h *Host) Start() { h.start.Do(func() { go h.loop() }) }
 
-// Close stops the host and closes the log; requests that wait get ErrNotController, fetches ErrBrokerNotAvailable.
-// Its error is why the host had failed before, or what failed on closing. A closed host cannot be started.
+// Close stops the host permanently and closes the log. Pending requests fail with ErrNotController and fetches with
+// ErrBrokerNotAvailable. It returns any error from running or closing.
 func (h *Host) Close() error {
 	h.once.Do(func() { close(h.stop) })
 	h.start.Do(func() {
@@ -154,10 +160,10 @@ func (h *Host) Close() error {
 	return h.failed
 }
 
-// Done is closed when the host has stopped: by Close, or because its disk failed, which Err tells apart.
+// Done returns a channel that is closed when the host stops, after Close or a storage failure; see Err.
 func (h *Host) Done() <-chan struct{} { return h.done }
 
-// Err is why the host stopped by itself, nil while it runs.
+// Err returns the error that stopped the host, or nil.
 func (h *Host) Err() error {
 	select {
 	case <-h.done:
@@ -167,24 +173,24 @@ func (h *Host) Err() error {
 	}
 }
 
-// Status is the quorum as of now.
+// Status returns the current quorum status.
 func (h *Host) Status() *Status { return h.core.Status() }
 
-// LeaderAndEpoch is who leads (-1 if unknown) and in which epoch.
+// LeaderAndEpoch returns the leader's node ID (-1 if unknown) and epoch.
 func (h *Host) LeaderAndEpoch() (leaderID, leaderEpoch int32) {
 	s := h.core.Status()
 	return s.LeaderID, s.LeaderEpoch
 }
 
-// Committed is the newest committed image. It holds whatever a Do that has returned changed.
+// Committed returns the latest committed image, which reflects every successful Do.
 func (h *Host) Committed() *metadata.Image { return h.core.Committed() }
 
-// WaitActive returns when this node is the active controller, or with ctx's error or why the host stopped.
+// WaitActive blocks until this node is the active controller. It fails if ctx is done or the host stops.
 func (h *Host) WaitActive(ctx context.Context) error {
 	return h.waitFor(ctx, func(s *Status) bool { return s.Active })
 }
 
-// WaitLed returns when some node is known to lead, or with ctx's error or why the host stopped.
+// WaitLed blocks until a leader is known. It fails if ctx is done or the host stops.
 func (h *Host) WaitLed(ctx context.Context) error {
 	return h.waitFor(ctx, func(s *Status) bool { return s.LeaderID >= 0 })
 }
@@ -205,7 +211,7 @@ func (h *Host) waitFor(ctx context.Context, met func(*Status) bool) error {
 	}
 }
 
-// SetEndpoints says where this node's controller listeners are, for answers that name it.
+// SetEndpoints sets this node's advertised controller listeners.
 func (h *Host) SetEndpoints(endpoints []metadata.VoterEndpoint) error {
 	return h.post(func() error {
 		h.core.setEndpoints(endpoints)
@@ -217,11 +223,11 @@ func (h *Host) SetEndpoints(endpoints []metadata.VoterEndpoint) error {
 // in the log, else 0. It never changes.
 func (h *Host) KRaftVersion() int16 { return h.core.kraftVersion }
 
-// Do runs fn on the goroutine that owns the controller, appends and replays the records it returns, which were
-// computed as if the first of them stood at nextOffset, and returns its reply when they, or without records all
-// before them, are committed. Without records a majority must also have said that it follows this leader still: a deposed
-// one does not answer with what was true in its time. The error is fn's, the result's, ErrNotController, or ctx's; after the
-// latter two the records may still get committed. fn may read the controller, and must not keep it.
+// Do runs fn on the event loop, appends its records starting at nextOffset, and returns its reply once they commit. If
+// there are no records, it waits for all earlier ones and for a majority to confirm leadership, so reads are never
+// stale. fn must not retain the controller.
+//
+// The error is fn's, the result's, ErrNotController or ctx's. After the last two, the records may still commit.
 func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now time.Time, nextOffset int64) (controller.Result, error)) (any, error) {
 	r := newRequest(ctx, fn)
 	select {
@@ -246,7 +252,7 @@ func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now tim
 	}
 }
 
-// gaveUp is the error of a request that waited no longer.
+// contextError returns ctx's error, wrapped in a DiskFullError if the disk is full.
 func (h *Host) gaveUp(ctx context.Context) error {
 	if h.core.full.Load() {
 		return &NoRoomError{Dir: h.core.o.Dir, Err: ctx.Err()}
@@ -254,21 +260,21 @@ func (h *Host) gaveUp(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// Fetch answers a Fetch of the metadata log that came in on the named listener, waiting as long as it says. It may be
-// called concurrently.
+// Fetch handles a metadata log Fetch received on the named listener, waiting up to MaxWaitMillis. It is safe for
+// concurrent use.
 func (h *Host) Fetch(ctx context.Context, req *kmsg.FetchRequest, listener string) *kmsg.FetchResponse {
 	return h.core.observers.fetch(ctx, req, listener)
 }
 
-// FetchSnapshot answers a FetchSnapshot that came in on the named listener. It may be called concurrently.
+// FetchSnapshot handles a FetchSnapshot received on the named listener (KIP-630). It is safe for concurrent use.
 func (h *Host) FetchSnapshot(req *kmsg.FetchSnapshotRequest, listener string) *kmsg.FetchSnapshotResponse {
 	return h.core.observers.fetchSnapshot(req, listener)
 }
 
-// post runs f on the owning goroutine and waits for it to be taken, not for its end. An error of f stops the host.
+// post hands f to the event loop without waiting for it to finish. An error from f stops the host.
 func (h *Host) post(f func() error) error { return h.postWithin(context.Background(), f) }
 
-// postWithin is post for who waits no longer than ctx: a host whose disk is full takes nothing for as long as that lasts.
+// postWithin is like post but gives up when ctx is done. A full disk can block the event loop indefinitely.
 func (h *Host) postWithin(ctx context.Context, f func() error) error {
 	select {
 	case h.posts <- f:
@@ -280,7 +286,7 @@ func (h *Host) postWithin(ctx context.Context, f func() error) error {
 	}
 }
 
-// loop owns the core: it takes what comes in, and gives the core its turns.
+// loop runs the event loop, then fails the queued requests and closes the Core.
 func (h *Host) loop() {
 	defer close(h.done)
 	err := h.run()
@@ -295,7 +301,7 @@ func (h *Host) loop() {
 		break
 	}
 	if err != nil {
-		h.core.log.Error("quorum host stops", "error", err)
+		h.core.log.Error("metadata quorum failed; stopping", "error", err)
 	}
 	h.failed = h.core.Close(err)
 }
@@ -323,7 +329,7 @@ func (h *Host) run() error {
 				return err
 			}
 		case <-timer.C:
-			// What waits comes before the clock: a heartbeat that is in the queue is a sign of life.
+			// Handle queued requests before timers, so that a broker with a queued heartbeat is not fenced.
 			select {
 			case r := <-h.queue:
 				asked = h.collect(r)
@@ -336,12 +342,12 @@ func (h *Host) run() error {
 	}
 }
 
-// collect takes the requests that wait already together with the first.
+// collect batches first with the requests already queued, up to groupLimit.
 func (h *Host) collect(first *request) []*Request {
 	var asked []*Request
 	for r := first; ; {
 		if err := r.ctx.Err(); err != nil {
-			r.Done(nil, err) // whoever asked has been told that it failed: it should have
+			r.Done(nil, err) // the caller already saw a failure, so do not apply it
 		} else {
 			asked = append(asked, &r.Request)
 		}

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// Identity says which disk of which node speaks: what a transport's handshake carries and what a voter is known
-// by. A node that lost its disk comes back with another directory id and is therefore somebody else.
+// Identity identifies a voter by cluster, node and directory ID. A node whose disk is replaced gets a new directory ID
+// and is a different voter (KIP-853).
 type Identity struct {
 	ClusterID   string
 	NodeID      int32
@@ -35,9 +35,8 @@ func endpointOf(v Voter, listener string) (metadata.VoterEndpoint, bool) {
 	return metadata.VoterEndpoint{}, false
 }
 
-// RaftID is what raft calls the pair of node and directory. It is a hash of both, so it is never used again for a
-// new disk, needs no registry that could be lost with one, and is the same on every voter. It is never 0 (raft's
-// "nobody") nor one of the two largest values (raft's local threads).
+// RaftID hashes a node and directory ID into a raft ID, so all voters agree on it without a registry and a new disk
+// gets a new ID. It avoids the values that raft reserves: 0 and the two largest.
 func RaftID(nodeID int32, directoryID kafka.UUID) uint64 {
 	seed := make([]byte, 0, 21)
 	seed = binary.BigEndian.AppendUint32(seed, uint32(nodeID))
@@ -54,11 +53,11 @@ func RaftID(nodeID int32, directoryID kafka.UUID) uint64 {
 
 func raftIDOf(v Voter) uint64 { return RaftID(v.VoterID, v.VoterDirectoryID) }
 
-// ErrNotFormatted says that a directory holds no state of a quorum. A voter never makes one up: a disk that forgot
-// its vote could vote twice in one epoch.
+// ErrNotFormatted means that the directory has no quorum state. State is never created implicitly, because a voter that
+// forgot its vote could vote twice in one epoch.
 var ErrNotFormatted = errors.New("the metadata directory holds no quorum state: format it, or add this node to its quorum again under its new directory id")
 
-// ForeignDiskError says that the quorum state in a directory was written for somebody else.
+// ForeignDiskError means that the stored quorum state belongs to a different Identity.
 type ForeignDiskError struct {
 	Dir  string
 	Want Identity
@@ -69,8 +68,8 @@ func (e *ForeignDiskError) Error() string {
 	return fmt.Sprintf("quorum state in %s belongs to %s, this is %s", e.Dir, e.Got, e.Want)
 }
 
-// ForeignVoterError says that a peer is refused: its cluster is another, or no voter has that node and directory
-// id. Registered is the directory id that the quorum knows for the node, if it knows the node.
+// ForeignVoterError means that a peer belongs to another cluster or is not a voter. If its node ID is Known, Registered
+// is that voter's directory ID.
 type ForeignVoterError struct {
 	Peer       Identity
 	ClusterID  string

@@ -16,32 +16,31 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// KafkaLog is what a look at a metadata log found that Apache Kafka's own quorum wrote last. TakeOver makes it this
-// quorum's.
+// KafkaLog describes a metadata log last written by Apache Kafka. TakeOver converts it.
 type KafkaLog struct {
-	Dir string // of the partition
+	Dir string // the partition directory
 	// Image is the cluster at EndOffset, without a metadata transaction that was left open.
 	Image *metadata.Image
-	// EndOffset is where the last whole batch ends, Epoch its leader epoch, Timestamp its largest, in milliseconds.
+	// EndOffset, Epoch and Timestamp (max timestamp, in milliseconds) describe the last complete batch.
 	EndOffset int64
 	Epoch     int32
 	Timestamp int64
-	// QuorumEpoch is the epoch that quorum-state names, at least Epoch: nobody voted in a later one.
+	// QuorumEpoch is the highest epoch in which this node may have voted. It is at least Epoch.
 	QuorumEpoch int32
-	// Voters are the ids of the members of Kafka's quorum, as far as they are told anywhere.
+	// Voters holds the node IDs of Kafka's voters, if recorded.
 	Voters []int32
-	// KRaftVersion is 1 where the voters stand in the log; VoterSet is that record then.
+	// KRaftVersion is 1 for a dynamic quorum (KIP-853). VoterSet is then its latest Voters record.
 	KRaftVersion int16
 	VoterSet     []Voter
-	// Torn describes what follows EndOffset in the last segment and is no batch; "" if nothing does.
+	// Torn describes a torn write after EndOffset, or is empty.
 	Torn string
-	// Prepared is how many records other than feature levels a format command left for a cluster that never started.
+	// Prepared counts the bootstrap records other than feature levels.
 	Prepared int
-	// Returned says that Stele had the directory before: Kafka went on from there.
+	// Returned is set if Stele used the directory before Kafka last did.
 	Returned bool
 }
 
-// KafkaLogError says why a metadata log that Kafka wrote cannot be read. Nothing was changed.
+// KafkaLogError means that a metadata log written by Kafka is unreadable. No files were modified.
 type KafkaLogError struct {
 	File string
 	Err  error
@@ -52,9 +51,8 @@ func (e *KafkaLogError) Error() string {
 }
 func (e *KafkaLogError) Unwrap() error { return e.Err }
 
-// InspectKafka looks at the metadata log in a metadata directory and changes nothing. It is nil where there is none,
-// or where this quorum has its own: a log whose newest leader Kafka named is Kafka's, and so is one that Kafka went on
-// with after Stele. A log without raft-state that was this quorum's is not: what it voted for is lost, and Open says so.
+// InspectKafka reads the metadata log without modifying it. It returns nil if there is no log or Stele wrote it last.
+// That includes a Stele log that lost raft-state, which Open rejects because its vote is unknown.
 func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, error) {
 	dir := partitionDir(metadataDir)
 	entries, err := fsys.ReadDir(dir)
@@ -70,7 +68,7 @@ func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, err
 		return nil, err
 	}
 	if !formatted {
-		// What a quorum that is being formed here has is no format of Kafka's.
+		// A directory that awaits quorum formation was not formatted by Kafka.
 		if forming, err := Forming(fsys, metadataDir); err != nil || forming {
 			return nil, err
 		}
@@ -86,13 +84,13 @@ func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, err
 	case k.leader == noLeader && k.EndOffset > 0 && !k.registeredByKafka(nodeID):
 		return nil, nil
 	case k.EndOffset == 0 && !k.bootstrap:
-		return nil, nil // nothing here: not even what a format command leaves
+		return nil, nil // unformatted
 	}
 	k.Returned = formatted
 	return &k.KafkaLog, nil
 }
 
-// Who named the newest leader: Kafka's LeaderChange names one, this quorum's cannot.
+// leaderKind identifies which implementation led last. Kafka's LeaderChange has a leader ID; Stele's has -1.
 type leaderKind uint8
 
 const (
@@ -111,7 +109,7 @@ type kafkaReader struct {
 	delta     *metadata.Delta
 }
 
-// stele looks whether the quorum state here is the newest thing: own. formatted says that there is one.
+// stele reports whether raft-state exists (formatted) and no other file has a newer epoch (own).
 func (k *kafkaReader) stele() (own, formatted bool, err error) {
 	data, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, stateFileName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -122,7 +120,7 @@ func (k *kafkaReader) stele() (own, formatted bool, err error) {
 	}
 	st, err := decodeState(data)
 	if err != nil {
-		return true, true, nil // Open says what is wrong with it
+		return true, true, nil // Open reports the corruption
 	}
 	newest, err := k.newestEpoch()
 	if err != nil || uint64(newest) <= st.term {
@@ -132,8 +130,8 @@ func (k *kafkaReader) stele() (own, formatted bool, err error) {
 	return false, true, nil
 }
 
-// newestEpoch is the newest epoch that the files beside the log tell of, 0 for none: Kafka writes down the one it
-// votes in, and the one of the log. What cannot be read says nothing.
+// newestEpoch returns the highest epoch in leader-epoch-checkpoint and quorum-state, or 0. Unparsable files are
+// ignored.
 func (k *kafkaReader) newestEpoch() (int32, error) {
 	newest := int32(0)
 	text, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, epoch.CheckpointName))
@@ -196,8 +194,7 @@ func (k *kafkaReader) exists(name string) bool {
 	return err == nil
 }
 
-// format reads the checkpoint that a format command left: its control records count, its data only for a cluster that
-// never started.
+// format reads the bootstrap checkpoint. It applies the control records and only counts the data records.
 func (k *kafkaReader) format() error {
 	name := filepath.Join(k.Dir, SnapshotID{}.file())
 	prepared := 0
@@ -239,7 +236,7 @@ func (k *kafkaReader) file(name string, f func(metadata.Record) error) error {
 	return nil
 }
 
-// control takes note of what a control record says of the quorum.
+// control updates the quorum information from a control record.
 func (k *kafkaReader) control(rec metadata.ControlRecord, at int32) {
 	switch rec := rec.(type) {
 	case *metadata.LeaderChange:
@@ -261,8 +258,8 @@ func (k *kafkaReader) control(rec metadata.ControlRecord, at int32) {
 	}
 }
 
-// segment reads the batches of a segment that the image does not hold yet. Only the last one may end in bytes that
-// are no batch, and only if none follows them: then they were never acknowledged.
+// segment replays a segment's batches. Corruption is accepted as an unacknowledged torn write only in the last segment,
+// and only if no valid batch follows it.
 func (k *kafkaReader) segment(name string, last bool) error {
 	path := filepath.Join(k.Dir, name)
 	err := log.ScanSegment(k.fs, path, func(_ int64, b record.Batch) error { return k.batch(b) })
@@ -288,7 +285,7 @@ func (k *kafkaReader) batch(b record.Batch) error {
 	if err != nil {
 		return fmt.Errorf("offset %d: %w", b.BaseOffset(), err)
 	}
-	// What a snapshot holds already is read all the same: who led is told nowhere else.
+	// Read control records even below the snapshot, which does not record the leader.
 	for _, rec := range controls {
 		k.control(rec, b.PartitionLeaderEpoch())
 	}
@@ -310,7 +307,7 @@ func (k *kafkaReader) batch(b record.Batch) error {
 	return nil
 }
 
-// recordsOf decodes a batch of the metadata log. Control records of unknown types say nothing.
+// recordsOf decodes a metadata batch, skipping unknown control record types.
 func recordsOf(b record.Batch) (controls []metadata.ControlRecord, records []metadata.Record, err error) {
 	if !b.IsControl() {
 		records, err = decodeRecords(b)
@@ -336,7 +333,7 @@ func recordsOf(b record.Batch) (controls []metadata.ControlRecord, records []met
 	return controls, nil, it.Err()
 }
 
-// batchFollows says whether a whole batch lies behind the damaged one at that position.
+// batchFollows reports whether a valid batch follows the corruption at position.
 func (k *kafkaReader) batchFollows(path string, position int64) (bool, error) {
 	data, err := vfs.ReadFile(k.fs, path)
 	if err != nil {
@@ -358,7 +355,7 @@ func (k *kafkaReader) batchFollows(path string, position int64) (bool, error) {
 	return false, nil
 }
 
-// quorumState reads who votes, and the last epoch anybody voted in.
+// quorumState reads the voters and latest epoch from the quorum-state file.
 func (k *kafkaReader) quorumState() error {
 	k.QuorumEpoch = max(k.QuorumEpoch, k.Epoch)
 	name := filepath.Join(k.Dir, quorumStateName)
@@ -386,7 +383,7 @@ func (k *kafkaReader) quorumState() error {
 	return nil
 }
 
-// registeredByKafka says whether this node's controller told the cluster of features that no Stele ever told of.
+// registeredByKafka reports whether this node's controller registration lists a feature that Stele does not support.
 func (k *kafkaReader) registeredByKafka(nodeID int32) bool {
 	c, ok := k.Image.Controllers().Get(nodeID)
 	if !ok {
@@ -398,7 +395,7 @@ func (k *kafkaReader) registeredByKafka(nodeID int32) bool {
 	})
 }
 
-// Problems are the reasons why this node alone cannot go on with the log, none if it can.
+// Problems returns the reasons, if any, why self cannot take over the log as sole voter.
 func (k *KafkaLog) Problems(self Identity) []string {
 	var found []string
 	if len(k.Voters) > 0 && !slices.Equal(k.Voters, []int32{self.NodeID}) {

@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// SnapshotRules say when the metadata log is snapshotted and how much of it is kept. Zero fields take Kafka's
-// defaults, negative ones switch a rule off.
+// SnapshotRules configures metadata snapshots and retention. Zero selects Kafka's default; a negative value disables
+// the rule.
 type SnapshotRules struct {
 	BytesBetween   int64         // metadata.log.max.record.bytes.between.snapshots
 	MaxInterval    time.Duration // metadata.log.max.snapshot.interval.ms
@@ -47,40 +47,40 @@ func (r SnapshotRules) complete() SnapshotRules {
 	return r
 }
 
-// snapshotRetry is how long after a snapshot failed the next may begin.
+// snapshotRetry is the delay after a failed snapshot.
 const snapshotRetry = time.Second
 
-// lookInterval is how often a voter looks whether its directory is still there. What is open goes on being written when a
-// volume is taken away under it, and is lost with the process.
+// dirCheckInterval is how often a voter checks that its directory exists. Writes to open files still succeed after the
+// directory is removed, but are lost when the process exits.
 const lookInterval = 5 * time.Second
 
-// DirectoryGoneError says that the metadata log's directory is not where it was: its volume was taken away, or it was removed.
+// DirectoryGoneError means that the metadata directory was unmounted or deleted.
 type DirectoryGoneError struct{ Dir string }
 
 func (e *DirectoryGoneError) Error() string {
 	return fmt.Sprintf("the metadata directory %s is gone while the node runs: put its volume back and start again", e.Dir)
 }
 
-// keeper takes snapshots and retires old ones. It belongs to the core; only the writing of a snapshot happens beside it.
+// snapshotter creates snapshots and deletes old ones. It runs on the Core's goroutine, except for writing the file.
 type keeper struct {
 	fs    vfs.FS
 	dir   string
 	store *storage
 	rules SnapshotRules
 	log   *slog.Logger
-	// beside runs the writing of a snapshot.
+	// background runs a snapshot write.
 	beside func(work func())
 
-	list []SnapshotID // those there are, oldest first
-	// head are the control records behind the newest snapshot's header: a log that was Kafka's with its voters in it
-	// goes on to have them there, for Kafka's readers.
+	list []SnapshotID // existing snapshots, oldest first
+	// head holds the control records after the latest snapshot's header. They are carried forward so that Kafka can
+	// still read a dynamic quorum's log.
 	head    []metadata.ControlRecord
-	bytes   int64     // of batches since the newest
-	since   time.Time // of the newest, or of the start
+	bytes   int64     // appended since the last snapshot
+	since   time.Time // time of the last snapshot or of startup
 	running bool
-	retry   time.Time // before then none is begun: the last one failed
-	looked  time.Time // whether the directory is there
-	// finished brings what became of the snapshot being written.
+	retry   time.Time // earliest next attempt after a failure
+	looked  time.Time // last directory check
+	// finished delivers the result of a background write.
 	finished chan snapshotOutcome
 	retired  []retiredSnapshot
 }
@@ -103,8 +103,8 @@ func newKeeper(fsys vfs.FS, dir string, store *storage, rules SnapshotRules, now
 	return k, k.reload(now)
 }
 
-// reload reads which snapshots there are, and retires those that the log's start has passed by, as it does when a
-// leader's snapshot was installed.
+// reload lists the snapshots on disk and removes those below the log start offset, as is needed after installing a
+// leader's snapshot.
 func (k *keeper) reload(now time.Time) error {
 	found, err := listSnapshots(k.fs, k.dir)
 	if err != nil {
@@ -124,7 +124,7 @@ func (k *keeper) reload(now time.Time) error {
 	return err
 }
 
-// snapshotHead is the control records behind the header of a snapshot.
+// snapshotHead returns the KRaftVersion and Voters records that follow a snapshot's header.
 func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err error) {
 	data, err := vfs.ReadFile(fsys, name)
 	if err != nil || len(data) < record.HeaderSize {
@@ -132,7 +132,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 	}
 	size := record.Batch(data).Length()
 	if size < record.HeaderSize || size > len(data) || !record.Batch(data).IsControl() {
-		return nil, nil // whoever loads the snapshot says what is wrong with it
+		return nil, nil // loading the snapshot reports the corruption
 	}
 	controls, _, err := recordsOf(record.Batch(data[:size:size]))
 	if err != nil {
@@ -146,7 +146,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 	return head, nil
 }
 
-// headFor is head with the voters as they are now.
+// headFor returns head with the voter set replaced.
 func (k *keeper) headFor(voters []Voter) []metadata.ControlRecord {
 	head := slices.Clone(k.head)
 	for i, rec := range head {
@@ -157,7 +157,7 @@ func (k *keeper) headFor(voters []Voter) []metadata.ControlRecord {
 	return head
 }
 
-// remove takes a snapshot out of use; its file goes later, as somebody may be reading it.
+// remove renames a snapshot for delayed deletion, since it may still have readers.
 func (k *keeper) remove(id SnapshotID, now time.Time) error {
 	name := filepath.Join(k.dir, id.String()+deletedSuffix)
 	if err := k.fs.Rename(filepath.Join(k.dir, id.file()), name); err != nil {
@@ -170,7 +170,7 @@ func (k *keeper) remove(id SnapshotID, now time.Time) error {
 // grew counts bytes of the log that the newest snapshot does not hold.
 func (k *keeper) grew(n int) { k.bytes += int64(n) }
 
-// due says whether it is time for a snapshot: at the latest when there is none yet with the membership as it is.
+// due reports whether a snapshot is needed because of size, age or a voter change.
 func (k *keeper) due(now time.Time) bool {
 	if k.running || now.Before(k.retry) {
 		return false
@@ -184,7 +184,7 @@ func (k *keeper) due(now time.Time) bool {
 	return k.rules.BytesBetween > 0 && k.bytes >= k.rules.BytesBetween || k.rules.MaxInterval > 0 && now.Sub(k.since) >= k.rules.MaxInterval
 }
 
-// begin writes the image, which holds everything before place, beside the core. The outcome comes by finished.
+// begin writes img, which ends at pos, in the background. The result is sent to finished.
 func (k *keeper) begin(img *metadata.Image, place position, membership *pb.ConfState, voters []Voter, now time.Time) {
 	k.running, k.bytes, k.since = true, 0, now
 	outcome := snapshotOutcome{place: place, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now}
@@ -202,7 +202,7 @@ func (k *keeper) begin(img *metadata.Image, place position, membership *pb.ConfS
 	})
 }
 
-// wait lets a snapshot that is being written come to its end; it is not recorded any more.
+// wait waits for a running snapshot write and discards its result.
 func (k *keeper) wait() {
 	if k.running {
 		<-k.finished
@@ -210,8 +210,8 @@ func (k *keeper) wait() {
 	}
 }
 
-// retain retires snapshots, oldest first, while there are two and the log with all of them is too large, or what the
-// oldest holds too old. The log then starts at the next one. The newest always stays.
+// retain deletes the oldest snapshots, and the log up to the next one, while the size or age limit is exceeded. The
+// latest snapshot is always kept.
 func (k *keeper) retain(now time.Time) error {
 	for len(k.list) >= 2 {
 		large, err := k.tooLarge()
@@ -255,7 +255,7 @@ func (k *keeper) tooOld(id SnapshotID, now time.Time) (bool, error) {
 	return err == nil && now.UnixMilli()-place.Timestamp > k.rules.Retention.Milliseconds(), err
 }
 
-// retire moves the log's start to the second snapshot and gives up the first.
+// retire advances the log start offset to the second snapshot and removes the first.
 func (k *keeper) retire(now time.Time) error {
 	oldest, next := k.list[0], k.list[1]
 	base, err := k.store.place(next.EndOffset)
@@ -274,7 +274,7 @@ func (k *keeper) retire(now time.Time) error {
 	return k.remove(oldest, now)
 }
 
-// sweep removes retired snapshots, and segments, whose time has come.
+// sweep deletes the snapshots and segments whose deletion delay has passed.
 func (k *keeper) sweep(now time.Time) error {
 	k.store.log.DeleteDue(now)
 	for len(k.retired) > 0 && !now.Before(k.retired[0].due) {
@@ -286,7 +286,7 @@ func (k *keeper) sweep(now time.Time) error {
 	return nil
 }
 
-// look fails when the directory is gone.
+// checkDir periodically verifies that the directory exists.
 func (k *keeper) look(now time.Time) error {
 	if now.Sub(k.looked) < lookInterval {
 		return nil
@@ -298,13 +298,13 @@ func (k *keeper) look(now time.Time) error {
 	return nil
 }
 
-// keep does what is due of snapshots and retention.
+// maintain runs the directory check and delayed deletions, and starts a snapshot if one is due.
 func (c *Core) keep(now time.Time) error {
 	if err := errors.Join(c.keeper.look(now), c.keeper.sweep(now)); err != nil {
 		return err
 	}
 	img := c.machine.controller.Image()
-	// The newest image is the committed one, and ends where the applied log does, when nothing is under way.
+	// The controller's image matches the applied log only when no proposal is in flight.
 	quiet := c.machine.replayed == c.node.applied.EndOffset && !img.InTransaction()
 	if quiet && c.keeper.due(now) && c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
 		c.keeper.begin(img, c.node.applied, c.node.membership, c.node.voters, now)
@@ -312,20 +312,20 @@ func (c *Core) keep(now time.Time) error {
 	return nil
 }
 
-// snapshotFinished records a snapshot that was written, and retires those it makes superfluous.
+// snapshotFinished records a completed snapshot and applies retention.
 func (c *Core) snapshotFinished(s snapshotOutcome) error {
 	c.keeper.running = false
 	if s.err != nil {
 		c.keeper.retry = c.o.Now().Add(snapshotRetry)
-		// The log is whole without it. If the disk is going, the next append says so, if it is gone, look does; if it is
-		// full, retention of others may free it before the next snapshot is due.
+		// Not fatal, because the log is intact. The next append or checkDir detects a failed disk, and a full one may
+		// have space by the next attempt.
 		c.log.Error("metadata snapshot failed", "endOffset", s.place.EndOffset, "epoch", s.place.Term, "error", s.err)
 		return nil
 	}
 	if newest := c.node.store.state.snapshot; s.place == newest {
 		return nil
 	} else if s.place.EndOffset <= newest.EndOffset {
-		// The leader's snapshot came in between, and the log starts there.
+		// A newer snapshot from the leader was installed during the write.
 		return c.keeper.remove(s.place.snapshotID(), c.o.Now())
 	}
 	if err := c.node.store.snapshotTaken(s.place, s.membership, s.voters); err != nil {
@@ -341,7 +341,7 @@ func (c *Core) snapshotFinished(s snapshotOutcome) error {
 	return nil
 }
 
-// SnapshotWritten takes over a snapshot whose writing, which Options.Beside ran, has come to its end, if there is one.
+// SnapshotWritten processes the result of a snapshot write run by Options.Background, if one has finished.
 func (c *Core) SnapshotWritten() error {
 	select {
 	case s := <-c.keeper.finished:

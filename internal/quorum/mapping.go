@@ -13,23 +13,21 @@ import (
 	"github.com/stelelog/stele/internal/record"
 )
 
-// Each entry of raft's log is one batch of the metadata log, on every voter the same bytes at the same offsets.
+// Each raft entry is stored as one batch of the metadata log, with identical bytes and offsets on every voter.
 //
-//	raft                                  metadata log
-//	index                                 number of the batch
-//	term                                  leader epoch of the batch
-//	normal entry                          data batch; the entry's data is the batch with base offset 0 and epoch -1
-//	empty normal entry                    LeaderChange, leader -1, no voters
-//	membership change whose context is    that Voters record; type and data in a tagged field
-//	  the body of a Voters record
-//	any other membership change           LeaderChange, leader -1; type and data in a tagged field
+//	raft                          metadata log
+//	index                         ordinal of the batch
+//	term                          leader epoch of the batch
+//	normal entry                  data batch (proposed with base offset 0 and epoch -1)
+//	empty normal entry            LeaderChange with leader -1 and no voters
+//	conf change with a voter set  Voters record; raft type and data in a tagged field
+//	any other conf change         LeaderChange with leader -1; raft type and data in a tagged field
 //
-// Base offset and epoch of a batch lie outside its CRC, so a data batch is stored as proposed but for these two
-// fields. Control batches take one offset, and the timestamp of the batch before them (0 if there is none): there
-// is nothing else that all voters know. A Voters record is written only where the membership it names was given,
-// since Kafka's readers refuse an empty one; joint configurations that raft leaves by itself have no such name.
+// The CRC does not cover the base offset and epoch, so they can be set on append. To be deterministic, a control batch
+// takes one offset and the previous batch's timestamp (0 if none). The entry with which raft leaves a joint
+// configuration has no voter set, and Kafka rejects an empty Voters record, hence the last row.
 
-// EntryError says that bytes are not an entry as this package writes them.
+// EntryError means that a raft entry cannot be converted to or from a batch.
 type EntryError struct {
 	Index uint64
 	Err   error
@@ -38,7 +36,7 @@ type EntryError struct {
 func (e *EntryError) Error() string { return fmt.Sprintf("raft entry %d: %v", e.Index, e.Err) }
 func (e *EntryError) Unwrap() error { return e.Err }
 
-// encodeEntry is the batch for an entry that begins at offset, after a batch of that timestamp.
+// encodeEntry returns the batch for e at offset. timestamp is that of the previous batch.
 func encodeEntry(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	b, err := encodeAt(e, offset, timestamp)
 	if err != nil {
@@ -47,7 +45,7 @@ func encodeEntry(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	return b, nil
 }
 
-// checkEntry says whether an entry can be a batch.
+// checkEntry verifies that e can be encoded as a batch.
 func checkEntry(e *pb.Entry) error {
 	switch {
 	case e.GetTerm() > math.MaxInt32:
@@ -84,7 +82,7 @@ func encodeAt(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	return controlBatch(offset, epoch, timestamp, leaderChange(raft)), nil
 }
 
-// checkProposal says whether data can be a normal entry: one whole data batch, not yet placed in a log.
+// checkProposal verifies that data is one valid data batch with no offset or epoch assigned.
 func checkProposal(data []byte) error {
 	b := record.Batch(data)
 	if err := b.VerifyCRC(); err != nil {
@@ -94,7 +92,7 @@ func checkProposal(data []byte) error {
 	case b.IsControl():
 		return errors.New("a control batch cannot be proposed")
 	case b.BaseOffset() != 0 || b.PartitionLeaderEpoch() != record.NoLeaderEpoch:
-		return fmt.Errorf("batch has a place already (offset %d, epoch %d)", b.BaseOffset(), b.PartitionLeaderEpoch())
+		return fmt.Errorf("batch is already assigned offset %d, epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch())
 	case b.LastOffsetDelta() < 0 || b.LastOffsetDelta() == math.MaxInt32:
 		return fmt.Errorf("batch has last offset delta %d", b.LastOffsetDelta())
 	}
@@ -111,7 +109,7 @@ func change(e *pb.Entry) (pb.ConfChangeI, error) {
 	return c, proto.Unmarshal(e.GetData(), c)
 }
 
-// outcome is the voters a membership change leads to, if it says so in its context.
+// outcome returns the new voter set in a configuration change's context, if any.
 func outcome(e *pb.Entry) ([]Voter, bool) {
 	c, err := change(e)
 	if err != nil || len(c.AsV2().GetContext()) == 0 {
@@ -121,7 +119,7 @@ func outcome(e *pb.Entry) ([]Voter, bool) {
 	return voters, err == nil && len(voters) > 0
 }
 
-// decodeEntry is the entry a batch was made from. The batch is not kept.
+// decodeEntry is the inverse of encodeEntry. It does not retain b.
 func decodeEntry(b record.Batch, index uint64) (*pb.Entry, error) {
 	e, err := decodeBatch(b, index)
 	if err != nil {
@@ -153,12 +151,12 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	case *metadata.Voters:
 		tags = c.Unknown
 	default:
-		return nil, fmt.Errorf("control record of type %d is no entry of raft's", c.ControlType())
+		return nil, fmt.Errorf("control record of type %d is not a raft entry", c.ControlType())
 	}
 	payload, ok := raftPayload(tags)
 	if !ok {
 		if c.ControlType() == metadata.ControlVoters {
-			return nil, errors.New("a Voters record without raft's part was not written by this quorum")
+			return nil, errors.New("a Voters record without a raft payload was not written by this quorum")
 		}
 		return e, nil
 	}

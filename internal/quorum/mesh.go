@@ -21,12 +21,12 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// MeshOptions is what a mesh is made with. All but Addresses are required.
+// PeerTransportOptions configures a PeerTransport. All fields except Addresses are required.
 type MeshOptions struct {
 	Identity Identity
-	// Addresses are those of controller.quorum.voters, by node id. They go before what voters say of themselves.
+	// Addresses holds controller.quorum.voters by node ID. It overrides the voters' advertised endpoints.
 	Addresses map[int32]string
-	// Listeners are the names of controller listeners by which voters are reached, the best first.
+	// Listeners holds the controller listener names, in order of preference.
 	Listeners []string
 	Dialer    wire.Dialer
 	// Timeout is controller.quorum.request.timeout.ms.
@@ -38,21 +38,20 @@ type MeshOptions struct {
 const (
 	// peerBatchBytes is about how many bytes of raft's messages go in one request.
 	peerBatchBytes = 1 << 20
-	// peerQueueBytes bounds what waits for one voter. What is beyond is lost, which raft makes up for.
+	// peerQueueBytes limits one send queue. Excess messages are dropped, and raft resends them.
 	peerQueueBytes = 16 << 20
-	// examineFor is the longest pause between looks at a voter that ended a connection and then, too soon, the next.
+	// probeBackoffMax is the longest delay between connection attempts in probe.
 	examineFor = 128 * time.Millisecond
-	// peerBackoff and peerBackoffMax are the pause after a voter could not be reached: doubled each time.
+	// peerBackoff and peerBackoffMax bound the exponential backoff for an unreachable voter.
 	peerBackoff, peerBackoffMax = 20 * time.Millisecond, 500 * time.Millisecond
-	// peerIdle is after how long without a message the connection to a voter is given up.
+	// peerIdle is the idle timeout of a connection to a voter.
 	peerIdle = time.Minute
 )
 
-// Mesh connects this controller with the others, over their controller listeners: it carries raft's messages, brings
-// snapshots, and forms a new quorum. It is a Transport.
+// PeerTransport is the Transport over controller listeners. It also transfers snapshots and runs quorum formation.
 //
-// Messages to one voter go over one connection, one request at a time, so that they arrive in order; snapshots have a
-// connection of their own. All methods may be called concurrently.
+// Each voter gets one connection with one request in flight, which preserves message order, and a second connection for
+// snapshots. It is safe for concurrent use.
 type Mesh struct {
 	o       MeshOptions
 	ctx     context.Context
@@ -62,15 +61,15 @@ type Mesh struct {
 	mu     sync.Mutex
 	closed bool
 	self   Voter
-	host   *Host // nil until it is there
+	host   *Host // nil until Attach
 	peers  map[uint64]*peer
-	// downloads are snapshots that came in part.
+	// downloads holds interrupted snapshot transfers, by the sender's raft ID.
 	downloads map[uint64]*Download
 	formation *Formation    // nil unless a quorum is being formed
-	heard     chan struct{} // holds a token when formation has heard something
+	heard     chan struct{} // signaled when formation receives a statement
 }
 
-// NewMesh makes a mesh that knows nobody yet.
+// NewPeerTransport returns a transport with no peers.
 func NewMesh(o MeshOptions) *Mesh {
 	m := &Mesh{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, heard: make(chan struct{}, 1)}
 	m.self = Voter{VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
@@ -78,21 +77,21 @@ func NewMesh(o MeshOptions) *Mesh {
 	return m
 }
 
-// SetEndpoints says where this node's own controller listeners are, before it speaks with others.
+// SetEndpoints sets this node's advertised controller listeners. Call it before contacting peers.
 func (m *Mesh) SetEndpoints(endpoints []metadata.VoterEndpoint) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.self.Endpoints = endpoints
 }
 
-// Attach lets raft's messages through to host, which was opened with this mesh as its Transport.
+// Attach starts delivering raft messages to host, which must use m as its Transport.
 func (m *Mesh) Attach(host *Host) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.host, m.formation = host, nil
 }
 
-// Close ends all that the mesh does, and waits for it. What is sent afterwards is lost.
+// Close stops the transport's goroutines and waits for them. Later messages are dropped.
 func (m *Mesh) Close() {
 	m.mu.Lock()
 	m.closed = true
@@ -122,7 +121,7 @@ func (m *Mesh) Send(to Voter, messages []*pb.Message) {
 	p.snapshots.add(snapshots)
 }
 
-// peerOf is the peer for a voter; mu is held.
+// peerOf returns v's peer, creating it if needed. The caller holds mu.
 func (m *Mesh) peerOf(v Voter) *peer {
 	id := raftIDOf(v)
 	p := m.peers[id]
@@ -137,7 +136,7 @@ func (m *Mesh) peerOf(v Voter) *peer {
 	return p
 }
 
-// address is where a voter is reached, "" if nobody said.
+// address returns a voter's address, or "" if unknown.
 func (m *Mesh) address(v Voter) string {
 	if a, ok := m.o.Addresses[v.VoterID]; ok {
 		return a
@@ -154,7 +153,7 @@ func addressOf(e metadata.VoterEndpoint) string {
 	return net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
 }
 
-// LeaderAddress is where the leader of that status is reached, "" if there is none or nobody said.
+// LeaderAddress returns the address of the leader in s, or "" if unknown.
 func (m *Mesh) LeaderAddress(s *Status) string {
 	v, ok := s.voter(s.LeaderID)
 	if !ok {
@@ -165,8 +164,8 @@ func (m *Mesh) LeaderAddress(s *Status) string {
 	return m.address(v)
 }
 
-// Reach asks whether v's controller runs at its endpoints, with v's directory, in this cluster: a quorum must not be given
-// a voter that is not there. Its error is ErrVoterUnreachable, or ErrOtherQuorum. The mesh is attached.
+// Reach verifies that a prospective voter is running at its endpoints with the expected identity. It fails with
+// ErrVoterUnreachable or ErrOtherQuorum. Call it only after Attach.
 func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	m.mu.Lock()
 	addr, host := m.address(v), m.host
@@ -184,16 +183,16 @@ func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	return checkSameQuorum(host.Status(), resp.Voters)
 }
 
-// checkSameQuorum refuses a controller that states voters, none of which is one here. Raft takes entries of one index and
-// term for the same, so it would splice this log onto that of a quorum founded apart. One that waits for its first vote
-// states none; one that was removed so long ago that all voters are others cannot be told from a stranger.
+// checkSameQuorum rejects a controller whose voter set is nonempty and disjoint from ours. Raft treats entries with
+// equal index and term as identical, so it would splice two unrelated logs. This also rejects a former voter if all
+// voters have since been replaced.
 func checkSameQuorum(ours *Status, stated []byte) error {
 	if len(stated) == 0 {
 		return nil
 	}
 	theirs, err := decodeVoters(stated)
 	if err != nil {
-		return fmt.Errorf("%w: the voters it states: %w", ErrVoterUnreachable, err)
+		return fmt.Errorf("%w: decoding its voter set: %w", ErrVoterUnreachable, err)
 	}
 	if len(theirs) == 0 || slices.ContainsFunc(theirs, ours.votes) {
 		return nil
@@ -238,7 +237,7 @@ func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error
 	return nil
 }
 
-// greet asks who is at an address.
+// identify sends an empty request to learn the identity of the controller at addr.
 func (m *Mesh) greet(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
@@ -254,7 +253,7 @@ func (m *Mesh) greet(ctx context.Context, addr string) (*wire.QuorumPeerResponse
 	return resp.(*wire.QuorumPeerResponse), nil
 }
 
-// statement is what this node says of itself with each request and answer; mu is held.
+// statement returns this node's current Statement. The caller holds mu.
 func (m *Mesh) statement() Statement {
 	switch {
 	case m.host != nil:
@@ -265,13 +264,12 @@ func (m *Mesh) statement() Statement {
 	return Statement{Self: encodeVoters([]Voter{m.self})}
 }
 
-// Statement is what a controller states that is one of a quorum, or is to become one; self is how it is reached.
+// Statement returns the statement of a formatted controller. self carries its endpoints.
 func (c *Core) Statement(self Voter) Statement {
 	return Statement{Voters: encodeVoters(c.board.get().Voters), Formed: true, Self: encodeVoters([]Voter{self})}
 }
 
-// Who is the controller that made the statement under that identity, with where it is reached; ok is false if it does not
-// say so.
+// Sender returns the voter that made the statement. ok is false if it is malformed or does not match from.
 func (s Statement) Who(from Identity) (v Voter, ok bool) {
 	one, err := decodeVoters(s.Self)
 	if err != nil || len(one) != 1 || one[0].VoterID != from.NodeID || one[0].VoterDirectoryID != from.DirectoryID {
@@ -292,8 +290,8 @@ func (m *Mesh) request(messages [][]byte) *wire.QuorumPeerRequest {
 	}
 }
 
-// Serve answers what another controller said. It waits while this host is busy, and, for a snapshot, until that is
-// here: whoever sent it learns from the answer what became of it.
+// Serve handles a QuorumPeer request. It blocks while the host is busy and while a snapshot downloads, so the response
+// reports whether the transfer succeeded.
 func (m *Mesh) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.QuorumPeerResponse {
 	err := m.take(ctx, req)
 	m.mu.Lock()
@@ -324,7 +322,7 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	case host == nil && len(req.Messages) > 0:
 		return ErrBrokerNotAvailable
 	case len(req.Messages) == 0:
-		return nil // it asks who is here
+		return nil // only an identity probe
 	}
 	messages := make([]*pb.Message, 0, len(req.Messages))
 	for _, b := range req.Messages {
@@ -335,7 +333,7 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 		messages = append(messages, message)
 	}
 	if err := host.Admit(from, messages...); err != nil {
-		m.o.Logger.Warn("controller refused", "cause", err)
+		m.o.Logger.Warn("rejected raft messages from peer", "cause", err)
 		return err
 	}
 	if one, ok := (Statement{Self: req.Self}).Who(from); ok {
@@ -346,7 +344,7 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	for _, message := range messages {
 		if message.GetType() == pb.MsgSnap {
 			if err := m.fetchSnapshot(ctx, from, Statement{Self: req.Self}, message); err != nil {
-				m.o.Logger.Warn("snapshot of the metadata log not taken over", "from", from.NodeID, "cause", err)
+				m.o.Logger.Warn("failed to fetch metadata snapshot from leader", "from", from.NodeID, "cause", err)
 				return err
 			}
 		}
@@ -354,7 +352,7 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	return host.Receive(ctx, from, messages)
 }
 
-// peer is one voter as this mesh reaches it.
+// peer holds the send queues for one voter.
 type peer struct {
 	mesh      *Mesh
 	voter     Voter // mesh.mu guards it
@@ -368,21 +366,21 @@ func (p *peer) target() (Voter, string) {
 	return p.voter, p.mesh.address(p.voter)
 }
 
-// lane is a queue of messages to one voter, and the connection they go over. Its goroutine sends them.
+// sendQueue is a queue of messages to one voter, with its own connection and goroutine.
 type lane struct {
 	peer     *peer
-	snapshot bool // lane of the snapshots: slow, and reported apart
+	snapshot bool // carries snapshots, which have no timeout
 
 	mu      sync.Mutex
 	waiting [][]byte
 	bytes   int
-	lost    bool // something was dropped
+	lost    bool // a message was dropped
 	wake    chan struct{}
 
-	// The goroutine's own.
+	// Owned by the run goroutine.
 	conn    *wire.Conn
-	pause   time.Duration // before the next attempt
-	trouble string        // why the last attempt failed, as it was logged
+	pause   time.Duration // current backoff
+	trouble string        // last logged error
 }
 
 func newLane(p *peer, snapshot bool) *lane {
@@ -409,7 +407,7 @@ func (l *lane) add(messages []*pb.Message) {
 	}
 }
 
-// take is what goes into the next request.
+// take dequeues the messages for the next request and reports whether any were dropped.
 func (l *lane) take() (batch [][]byte, lost bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -423,7 +421,7 @@ func (l *lane) take() (batch [][]byte, lost bool) {
 	return batch, lost
 }
 
-// drop forgets what waits: it is old by the time the voter is back.
+// drop discards the queued messages, which would be stale by the time the voter is reachable.
 func (l *lane) drop() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -468,9 +466,8 @@ func (l *lane) run() {
 	}
 }
 
-// examine looks whether a voter that has closed its connection is dead: then its listener refuses a new one, and the
-// host need not wait for its silence to be long enough. A process that is just ending may close a connection before its
-// listener, and then ends the new one as well: that is no answer yet.
+// probe reconnects after a voter closes its connection. ECONNREFUSED means that the process has exited, so the host can
+// skip the election timeout. Other errors are retried, because an exiting process may briefly keep its listener open.
 func (l *lane) examine() {
 	m := l.peer.mesh
 	voter, addr := l.peer.target()
@@ -485,7 +482,7 @@ func (l *lane) examine() {
 				m.mu.Lock()
 				host := m.host
 				m.mu.Unlock()
-				_ = host.VoterGone(voter) // a host that is gone itself need not know
+				_ = host.VoterGone(voter) // fails only if the host is closed
 			}
 			return
 		}
@@ -550,13 +547,13 @@ func (m *Mesh) dial(ctx context.Context, addr string) (*wire.Conn, error) {
 	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))})
 }
 
-// check says whether the voter that was meant has answered, and well.
+// check verifies that resp is from the expected voter and has no error.
 func (m *Mesh) check(voter Voter, resp *wire.QuorumPeerResponse) error {
 	got := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	want := Identity{ClusterID: m.o.Identity.ClusterID, NodeID: voter.VoterID, DirectoryID: voter.VoterDirectoryID}
 	switch {
 	case got != want:
-		return fmt.Errorf("another answers at its address: %s; this quorum's voter is %s", got, want)
+		return fmt.Errorf("voter identity mismatch: found %s; expected %s", got, want)
 	case resp.ErrorCode != 0 && resp.ErrorMessage != nil:
 		return errors.New(*resp.ErrorMessage)
 	case resp.ErrorCode != 0:
@@ -565,7 +562,7 @@ func (m *Mesh) check(voter Voter, resp *wire.QuorumPeerResponse) error {
 	return nil
 }
 
-// failed gives up what waits, says so to raft, and pauses.
+// failed drops the queued messages, notifies raft and backs off.
 func (l *lane) failed(err error) {
 	m := l.peer.mesh
 	stood := l.conn != nil
@@ -578,7 +575,7 @@ func (l *lane) failed(err error) {
 	}
 	if reason := err.Error(); reason != l.trouble {
 		voter, addr := l.peer.target()
-		m.o.Logger.Warn("voter not reached", "voter", voter.VoterID, "address", addr, "cause", reason)
+		m.o.Logger.Warn("voter unreachable", "voter", voter.VoterID, "address", addr, "cause", reason)
 		l.trouble = reason
 	}
 	l.drop()
@@ -600,16 +597,16 @@ func (l *lane) reached() {
 		m.mu.Lock()
 		host, voter := m.host, l.peer.voter
 		m.mu.Unlock()
-		_ = host.SnapshotDelivered(voter) // a host that is gone itself need not know
+		_ = host.SnapshotDelivered(voter) // fails only if the host is closed
 	}
 	if l.trouble != "" {
 		voter, addr := l.peer.target()
-		l.peer.mesh.o.Logger.Info("voter reached again", "voter", voter.VoterID, "address", addr)
+		l.peer.mesh.o.Logger.Info("voter reachable", "voter", voter.VoterID, "address", addr)
 		l.trouble = ""
 	}
 }
 
-// report tells raft that messages were lost. A host that is gone need not know.
+// report notifies raft that messages were lost.
 func (l *lane) report() {
 	m := l.peer.mesh
 	m.mu.Lock()

@@ -13,18 +13,17 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// snapshotPiece is how much of a snapshot is asked for at a time: controller.quorum.fetch.snapshot.max.bytes' default.
+// snapshotChunk is the FetchSnapshot size, the default of controller.quorum.fetch.snapshot.max.bytes.
 const snapshotPiece = 1 << 20
 
-// Download is the file of a snapshot on its way here, piece by piece from the leader: a transfer that broke off goes on
-// from where it was.
+// Download is a resumable transfer of a snapshot file from the leader.
 type Download struct {
 	id    SnapshotID
 	bytes []byte
 }
 
-// NewDownload begins, or goes on with before (nil: none), the transfer of the file that a message with a snapshot lacks. It
-// is nil where there is none.
+// NewDownload returns the transfer for a MsgSnap, resuming before if it is for the same snapshot. It returns nil if the
+// snapshot has no file.
 func NewDownload(message *pb.Message, before *Download) (*Download, error) {
 	place, err := snapshotPlace(message)
 	switch {
@@ -38,7 +37,7 @@ func NewDownload(message *pb.Message, before *Download) (*Download, error) {
 	return &Download{id: place.snapshotID()}, nil
 }
 
-// Request asks the leader of that epoch for the next piece.
+// Request returns the FetchSnapshot request for the next chunk.
 func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotRequest {
 	req := kmsg.NewPtrFetchSnapshotRequest()
 	req.ClusterID, req.ReplicaID, req.MaxBytes = &self.ClusterID, self.NodeID, snapshotPiece
@@ -51,28 +50,28 @@ func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotReques
 	return req
 }
 
-// Take takes the answer to Request, and says whether the file is whole now.
+// Take appends the chunk in a response and reports whether the file is complete.
 func (d *Download) Take(answer *kmsg.FetchSnapshotResponse) (whole bool, err error) {
 	if answer.ErrorCode != 0 {
-		return false, fmt.Errorf("FetchSnapshot is answered with error code %d", answer.ErrorCode)
+		return false, fmt.Errorf("FetchSnapshot failed with error code %d", answer.ErrorCode)
 	}
 	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return false, errors.New("the answer to FetchSnapshot does not hold exactly one partition")
+		return false, errors.New("FetchSnapshot response does not have exactly one partition")
 	}
 	piece, position := &answer.Topics[0].Partitions[0], int64(len(d.bytes))
 	if piece.ErrorCode != 0 {
-		d.bytes = nil // the snapshot may be gone, or the leadership over: begin anew
-		return false, fmt.Errorf("FetchSnapshot of %s from byte %d is answered with error code %d", d.id, position, piece.ErrorCode)
+		d.bytes = nil // the snapshot or leader may have changed; restart
+		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position, piece.ErrorCode)
 	}
 	if piece.SnapshotID.EndOffset != d.id.EndOffset || piece.SnapshotID.Epoch != d.id.Epoch || piece.Position != position {
-		return false, errors.New("not the piece of the snapshot that was asked for")
+		return false, errors.New("FetchSnapshot response has the wrong snapshot ID or position")
 	}
 	d.bytes = append(d.bytes, piece.Bytes...)
 	if int64(len(d.bytes)) >= piece.Size {
 		return true, nil
 	}
 	if len(piece.Bytes) == 0 {
-		return false, errors.New("the leader sends an empty piece of its snapshot")
+		return false, errors.New("FetchSnapshot response has an empty chunk")
 	}
 	return false, nil
 }
@@ -83,7 +82,7 @@ func (d *Download) Complete(message *pb.Message) {
 	message.Snapshot.Data = append(data[:len(data):len(data)], d.bytes...)
 }
 
-// fetchSnapshot completes a message that brings a snapshot with the file, piece by piece from the leader that sent it.
+// fetchSnapshot downloads a MsgSnap's file from its sender and appends it to the message.
 func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, message *pb.Message) error {
 	key := RaftID(from.NodeID, from.DirectoryID)
 	m.mu.Lock()
@@ -93,10 +92,10 @@ func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, m
 	if err != nil || d == nil {
 		return err
 	}
-	// Where the leader is it says itself: a controller that is to become a voter does not know it otherwise.
+	// Use the endpoints in the statement: a joining controller has no voter set yet.
 	leader, ok := st.Who(from)
 	if !ok {
-		return fmt.Errorf("%w: the leader does not say where it is", ErrInvalidRequest)
+		return fmt.Errorf("%w: the leader's endpoints are missing", ErrInvalidRequest)
 	}
 	m.mu.Lock()
 	addr := m.address(leader)
@@ -124,8 +123,7 @@ func (m *Mesh) fetchPieces(ctx context.Context, addr string, epoch int32, d *Dow
 		if err != nil || whole {
 			return err
 		}
-		// A pause as long as the piece took leaves half of the leader's disk and link to the quorum's own work, however
-		// fast they are.
+		// Sleep as long as the chunk took, so that the transfer uses at most half of the leader's bandwidth.
 		select {
 		case <-time.After(time.Since(began)):
 		case <-ctx.Done():

@@ -13,34 +13,34 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// node is one voter without goroutine, clock or socket: raft over a storage, stepped by whoever owns it. What must
-// be durable before something is sent or applied is decided here, in drain, and nowhere else.
+// node wraps a raft.RawNode and its storage, with no goroutine, clock or network. drain alone enforces the order of
+// persisting, sending and applying.
 type node struct {
 	id    uint64
 	raft  *raft.RawNode
 	store *storage
 
-	// term, leader and role are raft's as of the last drain. leader is 0 while nobody is known.
+	// Raft's state as of the last drain. leader is 0 if unknown.
 	term   uint64
 	vote   uint64
 	leader uint64
 	role   raft.StateType
 
-	// applied is how far entries were handed to apply; membership and voters are as of there.
+	// applied is the position after the last applied entry. membership and voters are as of that position.
 	applied    position
 	membership *pb.ConfState
 	voters     []Voter
 }
 
-// committed is one entry that a majority has.
+// committed is a committed entry.
 type committed struct {
 	Entry *pb.Entry
-	// Batch is the entry as the log holds it: offsets, epoch and all.
+	// Batch is the entry as stored in the log.
 	Batch []byte
-	Place position // what follows it
+	Place position // position after the entry
 }
 
-// nodeConfig are the few numbers of raft that matter here, in ticks and bytes.
+// nodeConfig holds raft's settings, in ticks and bytes.
 type nodeConfig struct {
 	electionTicks  int
 	heartbeatTicks int
@@ -59,13 +59,13 @@ func newNode(store *storage, c nodeConfig) (*node, error) {
 		ElectionTick:  c.electionTicks,
 		HeartbeatTick: c.heartbeatTicks,
 		Storage:       store,
-		// Whatever the newest snapshot holds is in the image already.
+		// The image already includes the latest snapshot.
 		Applied:         store.state.snapshot.Index,
 		MaxSizePerMsg:   c.maxMessage,
 		MaxInflightMsgs: 64,
 		CheckQuorum:     true,
 		PreVote:         true,
-		// Records are computed for one place in the log; proposed from elsewhere they would be wrong.
+		// Records are computed for a specific offset, so only the leader may propose them.
 		DisableProposalForwarding: true,
 		StepDownOnRemoval:         true,
 		Logger:                    raftLogger{c.logger},
@@ -93,7 +93,7 @@ func guard(f func() error) (err error) {
 	return f()
 }
 
-// alone says whether this voter is the whole quorum, so that nobody has to be waited for.
+// alone reports whether this node is the only member of the quorum.
 func (n *node) alone() bool {
 	m := n.membership
 	return len(m.GetVoters()) == 1 && m.GetVoters()[0] == n.id && len(m.GetVotersOutgoing()) == 0 && len(m.GetLearners()) == 0
@@ -110,8 +110,8 @@ func (n *node) voting() bool {
 
 func (n *node) leading() bool { return n.role == raft.StateLeader }
 
-// propose appends data, a batch as encodeEntry wants it, to the leader's log if term and lastIndex are still those
-// it was computed for. The caller has drained the node and has proposed whatever follows the stored log since.
+// propose appends a batch if term and lastIndex still match those it was computed for. since is the number of entries
+// proposed since the last drain.
 func (n *node) propose(term, lastIndex uint64, data []byte, since int) error {
 	stored := n.store.runs.lastIndex()
 	if !n.leading() || n.term != term || stored+uint64(since) != lastIndex {
@@ -120,30 +120,29 @@ func (n *node) propose(term, lastIndex uint64, data []byte, since int) error {
 	return guard(func() error { return n.raft.Propose(data) })
 }
 
-// staleProposalError says that the log moved on under records that were computed for another place in it.
+// staleProposalError means that the term or log end changed after the records were computed.
 type staleProposalError struct{ term, lastIndex, nowTerm, nowLastIndex uint64 }
 
 func (e *staleProposalError) Error() string {
 	return fmt.Sprintf("records were computed for term %d after index %d, the log is at term %d, index %d", e.term, e.lastIndex, e.nowTerm, e.nowLastIndex)
 }
 
-// follower is who a node tells what happens, in this order within one round.
+// readyHandlers holds the callbacks of drain.
 type follower struct {
-	// send takes messages for other voters. All they promise is durable.
+	// send is called with outgoing messages, after the state they depend on is durable.
 	send func([]*pb.Message)
-	// restored: everything here was replaced by a leader's snapshot that ends at that place.
+	// restored is called after a leader's snapshot has replaced the local state.
 	restored func(position) error
-	// moved: term, leader or role may be others now. It comes before entries that were committed under them.
+	// stateChanged is called when the term, leader or role may have changed, before entries are applied.
 	moved func()
-	// applied takes the next committed entry.
+	// applied is called for each committed entry, in order.
 	applied func(committed) error
-	// confirmed hears that a majority followed this leader since it asked; see askLeading. nil: nobody asks.
+	// confirmed is called when a readIndex request completes. It may be nil if readIndex is unused.
 	confirmed func(asked uint64)
 }
 
-// drain does all that raft has ready, in the one order that is safe: hard state and entries become durable, then
-// messages leave, then committed entries are applied. An error means that this voter's disk can no longer be
-// trusted; it must not go on.
+// drain processes every raft Ready: it persists hard state and entries, then sends messages, then applies committed
+// entries. Any error is fatal to the voter.
 func (n *node) drain(f follower) error {
 	return guard(func() error { return n.drainAll(f) })
 }
@@ -186,7 +185,7 @@ func (n *node) drainAll(f follower) error {
 func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 	for _, e := range entries {
 		if e.GetIndex() != n.applied.Index+1 {
-			return fmt.Errorf("raft hands out index %d after %d", e.GetIndex(), n.applied.Index)
+			return fmt.Errorf("raft committed index %d after %d", e.GetIndex(), n.applied.Index)
 		}
 		batch, err := encodeEntry(e, n.applied.EndOffset, n.applied.Timestamp)
 		if err != nil {
@@ -195,7 +194,7 @@ func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 		n.applied = follow(n.applied, batch, e.GetTerm())
 		n.applied.Index = e.GetIndex()
 		if end, ok := n.store.runs.offset(e.GetIndex() + 1); !ok || end != n.applied.EndOffset {
-			return fmt.Errorf("index %d ends at offset %d, the log says %d", e.GetIndex(), n.applied.EndOffset, end)
+			return fmt.Errorf("index %d ends at offset %d, but at %d in the log", e.GetIndex(), n.applied.EndOffset, end)
 		}
 		if err := n.applyMembership(e); err != nil {
 			return err
@@ -207,7 +206,7 @@ func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 	return nil
 }
 
-// applyMembership tells raft of a committed membership change and keeps Kafka's view of it in step.
+// applyMembership applies a committed configuration change to raft and to the voter set.
 func (n *node) applyMembership(e *pb.Entry) error {
 	if e.GetType() == pb.EntryNormal {
 		return nil
@@ -224,7 +223,7 @@ func (n *node) applyMembership(e *pb.Entry) error {
 	return nil
 }
 
-// install replaces everything here by a leader's snapshot.
+// install replaces the local state with a leader's snapshot.
 func (n *node) install(snapshot *pb.Snapshot, hard *pb.HardState, f follower) error {
 	place, voters, err := n.store.install(snapshot, hard)
 	if err != nil {
@@ -236,7 +235,7 @@ func (n *node) install(snapshot *pb.Snapshot, hard *pb.HardState, f follower) er
 	return f.restored(place)
 }
 
-// tick moves raft's clock on by one.
+// tick advances raft's logical clock.
 func (n *node) tick() error {
 	return guard(func() error {
 		n.raft.Tick()
@@ -244,17 +243,17 @@ func (n *node) tick() error {
 	})
 }
 
-// campaign stands for election at once. Raft does not while membership changes wait to be applied: drain first.
+// campaign starts an election. Drain first: raft ignores it while configuration changes are unapplied.
 func (n *node) campaign() error { return guard(n.raft.Campaign) }
 
-// proposeChange appends a change of the membership. While an earlier one is not applied yet raft puts an empty entry in
-// its place and says nothing: the caller has none under way, and has applied all that was there when its reign began.
+// proposeChange proposes a configuration change. Raft silently replaces it with an empty entry if another may be
+// unapplied, so the caller must have none pending and have applied all entries of earlier terms.
 func (n *node) proposeChange(c *pb.ConfChangeV2) error {
 	return guard(func() error { return n.raft.ProposeConfChange(c) })
 }
 
-// askLeading asks the other voters whether they still follow this leader. A later question answers earlier ones; raft asks
-// again, with its heartbeats, until it hears from a majority or is deposed.
+// readIndex requests a majority's confirmation of leadership, which also confirms earlier requests. Raft retries with
+// each heartbeat until it succeeds or steps down.
 func (n *node) askLeading(asked uint64) error {
 	return guard(func() error {
 		n.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, asked))
@@ -262,14 +261,14 @@ func (n *node) askLeading(asked uint64) error {
 	})
 }
 
-// forgetLeader makes a follower ready to vote for another than the leader it knows.
+// forgetLeader lets a follower grant votes without waiting for the election timeout.
 func (n *node) forgetLeader() error { return guard(n.raft.ForgetLeader) }
 
-// step gives raft a message of another voter. Messages raft has no use for are dropped, as a network might, and so are
-// those whose content could not be stored: raft never takes a message back.
+// step passes a peer's message to raft. It drops irrelevant messages, and those that could not be stored, because raft
+// cannot undo a step.
 func (n *node) step(m *pb.Message) error {
 	if err := checkMessage(m); err != nil {
-		n.store.logger.Warn("raft message refused", "from", m.GetFrom(), "type", m.GetType().String(), "error", err)
+		n.store.logger.Warn("dropping invalid raft message", "from", m.GetFrom(), "type", m.GetType().String(), "error", err)
 		return nil
 	}
 	return guard(func() error {
@@ -281,11 +280,11 @@ func (n *node) step(m *pb.Message) error {
 	})
 }
 
-// checkMessage says why a message of another voter is not for raft, whose own checks end at terms and indexes.
+// checkMessage validates a message's payload; raft checks only terms and indexes.
 func checkMessage(m *pb.Message) error {
 	switch m.GetType() {
 	case pb.MsgProp:
-		return errors.New("proposals are made where records are computed, and nowhere else")
+		return errors.New("forwarded proposals are not allowed")
 	case pb.MsgSnap:
 		_, err := checkSnapshot(m.GetSnapshot())
 		return err
@@ -299,7 +298,8 @@ func checkMessage(m *pb.Message) error {
 	return nil
 }
 
-// raftLogger gives raft's messages to slog, one level down: Stele reports leader changes itself.
+// raftLogger adapts slog for raft. It demotes info and warning messages by one level, because Core logs leader changes
+// itself.
 type raftLogger struct{ l *slog.Logger }
 
 // raftPanic is a panic that raft's code raised through its logger.

@@ -22,15 +22,14 @@ import (
 // observerExpiry is how long a silent observer stays in DescribeQuorum's list.
 const observerExpiry = 5 * time.Minute
 
-// maxObservers bounds the list: who asks says himself who he is, as often and as differently as he likes.
+// maxObservers limits the tracked observers, whose IDs are chosen by clients.
 const maxObservers = 10_000
 
-// maxFetchBytes bounds one answer, whatever the request allows.
+// maxFetchBytes limits a response regardless of the request's MaxBytes.
 const maxFetchBytes = 8 << 20
 
-// observers answers those who follow the metadata log without a vote: Fetch and FetchSnapshot of
-// __cluster_metadata-0. They see committed batches only, so the log ends for them at the high watermark and none ever
-// has to truncate. All methods may be called concurrently.
+// observers serves Fetch and FetchSnapshot of __cluster_metadata-0 to non-voters. It returns only committed batches, so
+// observers never need to truncate them. It is safe for concurrent use.
 type observers struct {
 	clusterID string
 	nodeID    int32
@@ -50,7 +49,7 @@ type observerKey struct {
 	directory kafka.UUID
 }
 
-// observer is what one observer's fetches showed.
+// observer is one observer's fetch progress.
 type observer struct {
 	fetchOffset  int64
 	endAtFetch   int64
@@ -64,20 +63,20 @@ type fetchPoint struct {
 	Epoch  int32
 }
 
-// logShape is what decides how a fetch is answered.
+// logShape is the log state needed to validate a fetch position.
 type logShape struct {
-	logStart, end int64 // end is what fetchers may see: the high watermark
+	logStart, end int64 // end is the high watermark
 	epochs        epoch.Cache
 	snapshots     []SnapshotID // oldest first
 }
 
-// verdict is the kind of answer: a snapshot to fetch instead, where the fetcher's log diverges, or else records.
+// verdict is the result of validating a fetch position: a snapshot to fetch, a diverging epoch, or neither if valid.
 type verdict struct {
 	snapshot  *SnapshotID
 	diverging *fetchPoint
 }
 
-// judge compares a fetcher's log with this one. The first rule that fits decides.
+// validate checks a fetcher's offset and epoch against the log.
 func (s logShape) judge(at fetchPoint) verdict {
 	if n := len(s.snapshots); n > 0 {
 		oldest, newest := s.snapshots[0], s.snapshots[n-1]
@@ -96,7 +95,7 @@ func (s logShape) judge(at fetchPoint) verdict {
 	}
 	e, end := s.epochs.EndOffsetFor(at.Epoch, s.end)
 	if e < 0 {
-		// An epoch of which nothing is committed here: all the fetcher has of it diverges.
+		// No records of that epoch are committed, so all of the fetcher's diverge.
 		e, end = 0, s.end
 		if latest, ok := s.epochs.ForOffset(max(s.end-1, 0)); ok {
 			e = latest
@@ -109,8 +108,7 @@ func (s logShape) judge(at fetchPoint) verdict {
 	return verdict{}
 }
 
-// fetch answers a Fetch of the metadata log that came in on the named listener. It waits as the request says, and
-// for nothing once ctx is done.
+// fetch handles a Fetch received on the named listener, waiting up to MaxWaitMillis or until ctx is done.
 func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener string) *kmsg.FetchResponse {
 	resp := req.ResponseKind().(*kmsg.FetchResponse)
 	if req.ClusterID != nil && *req.ClusterID != o.clusterID {
@@ -136,7 +134,7 @@ func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener 
 	return resp
 }
 
-// ours says whether a fetch names the metadata log: by name up to version 12, by id from 13 on.
+// isMetadataPartition reports whether t names the metadata log: by name up to version 12, by ID from version 13.
 func ours(version int16, t *kmsg.FetchRequestTopic) bool {
 	if version >= 13 {
 		return t.TopicID == TopicID && t.Partitions[0].Partition == 0
@@ -144,7 +142,7 @@ func ours(version int16, t *kmsg.FetchRequestTopic) bool {
 	return t.Topic == kafka.MetadataTopic && t.Partitions[0].Partition == 0
 }
 
-// waitAndRead fills the partition's answer and returns the status it was made under.
+// waitAndRead fills the partition's response and returns the status that it is based on.
 func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, answer *kmsg.FetchResponseTopicPartition) *Status {
 	part := &req.Topics[0].Partitions[0]
 	at := fetchPoint{Offset: part.FetchOffset, Epoch: part.LastFetchedEpoch}
@@ -162,7 +160,7 @@ func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, ans
 		err := status.checkEpoch(part.CurrentLeaderEpoch)
 		var fenced *FencedLeaderEpochError
 		if waited && errors.As(err, &fenced) {
-			err = ErrNotLeaderOrFollower // the leadership it was waiting for is over
+			err = ErrNotLeaderOrFollower // the epoch ended during the wait
 		}
 		if err != nil {
 			answer.ErrorCode = o.code(err)
@@ -189,7 +187,7 @@ func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, ans
 	}
 }
 
-// read fills the answer with what there is now; done says that it is worth sending.
+// read fills the response without waiting and reports whether the fetch can complete.
 func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, answer *kmsg.FetchResponseTopicPartition) (done bool, err error) {
 	view := o.log.View()
 	defer view.Release()
@@ -218,7 +216,7 @@ func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, 
 	return len(answer.RecordBatches) > 0, err
 }
 
-// leader fills in who leads, as every answer says.
+// leader fills a response's CurrentLeader fields.
 func (o *observers) leader(s *Status, id, epoch *int32) { *id, *epoch = s.LeaderID, s.LeaderEpoch }
 
 func (o *observers) leaderEndpoint(s *Status, listener string) (metadata.VoterEndpoint, bool) {
@@ -229,7 +227,7 @@ func (o *observers) leaderEndpoint(s *Status, listener string) (metadata.VoterEn
 	return endpointOf(v, listener)
 }
 
-// note keeps the observer's place for DescribeQuorum. Voters and askers without an id are not listed.
+// note records an observer's progress for DescribeQuorum, ignoring voters and negative replica IDs.
 func (o *observers) note(req *kmsg.FetchRequest, offset int64, status *Status) {
 	key := observerKey{id: req.ReplicaID, directory: req.Topics[0].Partitions[0].ReplicaDirectoryID}
 	if req.Version >= 15 {
@@ -261,7 +259,7 @@ func (o *observers) note(req *kmsg.FetchRequest, offset int64, status *Status) {
 	o.seen[key] = seen
 }
 
-// list is the observers that fetched lately, by node id. A leader that is new has not heard of any.
+// list returns the observers that recently fetched from this leader, sorted by node ID.
 func (o *observers) list() []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -298,7 +296,7 @@ func (o *observers) forget() {
 	clear(o.seen)
 }
 
-// fetchSnapshot answers a FetchSnapshot that came in on the named listener.
+// fetchSnapshot handles a FetchSnapshot received on the named listener.
 func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener string) *kmsg.FetchSnapshotResponse {
 	resp := req.ResponseKind().(*kmsg.FetchSnapshotResponse)
 	if req.ClusterID != nil && *req.ClusterID != o.clusterID {
@@ -343,7 +341,7 @@ func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.Fetc
 	}
 	f, err := o.fs.OpenFile(filepath.Join(o.dir, id.file()), os.O_RDONLY, 0)
 	if errors.Is(err, os.ErrNotExist) {
-		return ErrSnapshotNotFound // retired just now
+		return ErrSnapshotNotFound // deleted concurrently
 	}
 	if err != nil {
 		return err

@@ -2,8 +2,7 @@ package quorum
 
 import "sort"
 
-// run is a stretch of raft entries of one term that take equally many offsets each: entry index+i begins at
-// offset + i*stride.
+// run is a sequence of raft entries with the same term and record count: entry index+i starts at offset + i*stride.
 type run struct {
 	index  uint64
 	offset int64
@@ -11,21 +10,20 @@ type run struct {
 	stride int64
 }
 
-// runs maps raft indexes to offsets and terms for the entries a log retains. An idle quorum, whose entries are all
-// alike, takes one run however long it idles.
+// runs is a run-length encoded map from raft index to offset and term. An idle quorum's no-op entries need only one
+// run.
 //
-// Invariant: runs are in order, gapless and not empty; next.index and next.offset follow the last entry.
+// Invariant: the runs are ordered, contiguous and nonempty; next and nextOffs follow the last entry.
 type runs struct {
 	list []run
-	// base is the place of the entry before the first retained one; its term is what raft compares.
+	// base is the position before the first retained entry.
 	base     position
 	next     uint64
 	nextOffs int64
 }
 
-// position is a place between two entries: what follows raft index Index, that is the metadata log from offset
-// EndOffset on. Term is the entry's at Index, Timestamp that of its batch (milliseconds), both 0 where nothing was
-// ever written.
+// position is the boundary after the raft entry at Index, whose batch ends at EndOffset (exclusive). Term and Timestamp
+// (milliseconds) are that entry's, or 0 for an empty log.
 type position struct {
 	Index     uint64 `json:"index"`
 	Term      uint64 `json:"term"`
@@ -63,7 +61,7 @@ func (r *runs) append(term uint64, count int64) {
 	r.nextOffs += count
 }
 
-// find is the run that holds index; ok is false outside the retained entries.
+// find returns the run that contains index, if it is retained.
 func (r *runs) find(index uint64) (run, bool) {
 	if index <= r.base.Index || index >= r.next {
 		return run{}, false
@@ -72,7 +70,7 @@ func (r *runs) find(index uint64) (run, bool) {
 	return r.list[i-1], true
 }
 
-// offset is where entry index begins; for the index after the last, where it will begin.
+// offset returns the base offset of entry index, which may be one past the last.
 func (r *runs) offset(index uint64) (int64, bool) {
 	if index == r.next {
 		return r.nextOffs, true

@@ -31,8 +31,8 @@ const (
 	snapshotBatchBytes   = 1 << 20
 )
 
-// SnapshotID names a snapshot by where it ends: EndOffset is exclusive, Epoch that of the last record below it. The
-// zero id is the bootstrap checkpoint, which is no snapshot for anybody who fetches.
+// SnapshotID identifies a snapshot by its exclusive end offset and last epoch. The zero ID is the bootstrap checkpoint,
+// which is never served.
 type SnapshotID struct {
 	EndOffset int64
 	Epoch     int32
@@ -64,7 +64,7 @@ func parseSnapshotName(name string) (SnapshotID, bool) {
 	return SnapshotID{EndOffset: offset, Epoch: int32(epoch)}, true
 }
 
-// listSnapshots is the finished snapshots in dir, oldest first, without the bootstrap checkpoint.
+// listSnapshots returns the complete snapshots in dir, oldest first, excluding the bootstrap checkpoint.
 func listSnapshots(fsys vfs.FS, dir string) ([]SnapshotID, error) {
 	entries, err := fsys.ReadDir(dir)
 	if err != nil {
@@ -80,9 +80,8 @@ func listSnapshots(fsys vfs.FS, dir string) ([]SnapshotID, error) {
 	return found, nil
 }
 
-// cleanSnapshots removes what a stopped process left behind: half snapshots, retired ones, those below the log's
-// start, and one that was finished but never recorded (the log still holds all of it). A recorded snapshot that is
-// not there is an error.
+// cleanSnapshots removes snapshots that are partial, marked deleted, below the log start, or newer than the one in st
+// (the log still has their records). It fails if st's snapshot is missing.
 func cleanSnapshots(fsys vfs.FS, dir string, st *state) error {
 	entries, err := fsys.ReadDir(dir)
 	if err != nil {
@@ -106,9 +105,8 @@ func cleanSnapshots(fsys vfs.FS, dir string, st *state) error {
 	return fsys.SyncDir(dir)
 }
 
-// writeSnapshot writes a snapshot with these records, each framed, and makes it durable under its name. timestamp is
-// that of the last batch it contains, in milliseconds; head follows the header in its batch. After an error or a crash
-// there is no snapshot of that name, or the whole.
+// writeSnapshot atomically and durably writes a snapshot of the encoded records. timestamp is that of the last included
+// batch, in milliseconds. head is written in the header's batch.
 func writeSnapshot(fsys vfs.FS, dir string, id SnapshotID, timestamp int64, records iter.Seq[[]byte], head ...metadata.ControlRecord) error {
 	return writePart(fsys, dir, id, func(write func([]byte) error) error {
 		offset := int64(0)
@@ -151,10 +149,10 @@ func writeSnapshot(fsys vfs.FS, dir string, id SnapshotID, timestamp int64, reco
 	})
 }
 
-// writePart lets fill write the content of a snapshot into a half snapshot and gives that its name when it is durable.
+// writePart calls fill to write a .part file, then syncs it and renames it to the snapshot's name.
 func writePart(fsys vfs.FS, dir string, id SnapshotID, fill func(write func([]byte) error) error) (err error) {
 	part := filepath.Join(dir, fmt.Sprintf("%s-%d%s", id, rand.Uint64(), partSuffix))
-	// Read-only from the start: this handle may write, nobody may open another that does.
+	// Create the file read-only, so that only this handle can write it.
 	f, err := fsys.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o444)
 	if err != nil {
 		return err
@@ -187,7 +185,7 @@ func writePart(fsys vfs.FS, dir string, id SnapshotID, fill func(write func([]by
 	return f.Close()
 }
 
-// SnapshotError says that a file is not a whole snapshot.
+// SnapshotError means that a snapshot file is corrupt or incomplete.
 type SnapshotError struct {
 	File string
 	Err  error
@@ -202,7 +200,7 @@ func readSnapshot(fsys vfs.FS, name string, f func(value []byte) error) error {
 	return readSnapshotWith(fsys, name, f, func(metadata.ControlRecord) {})
 }
 
-// readSnapshotWith is readSnapshot that hears of the control records too, those of unknown types excepted.
+// readSnapshotWith is like readSnapshot but also passes control records of known types to control.
 func readSnapshotWith(fsys vfs.FS, name string, f func(value []byte) error, control func(metadata.ControlRecord)) error {
 	data, err := vfs.ReadFile(fsys, name)
 	if err != nil {
@@ -284,22 +282,22 @@ func walkSnapshotBatch(b record.Batch, first bool, footer *bool, f func(value []
 	return it.Err()
 }
 
-// receivedSnapshot is a leader's snapshot taken apart.
+// receivedSnapshot is a decoded snapshot from the leader.
 type receivedSnapshot struct {
 	place  position
 	voters []Voter
 	file   []byte // empty if the leader's log starts at offset 0
 }
 
-// snapshotPlace is where the snapshot in a message of raft's ends. The message brings its membership only; the file,
-// if place.EndOffset is above 0, is fetched from the sender and appended to the data before raft is given the message.
+// snapshotPosition returns the end position of a MsgSnap. If its EndOffset is positive, the file must be fetched and
+// appended to the message before raft sees it.
 func snapshotPlace(m *pb.Message) (place position, err error) {
 	f := &fields{b: m.GetSnapshot().GetData()}
 	place = f.position()
 	return place, f.err
 }
 
-// checkSnapshot takes a snapshot from another voter apart and checks all of it.
+// checkSnapshot decodes and fully validates a peer's snapshot.
 func checkSnapshot(snapshot *pb.Snapshot) (receivedSnapshot, error) {
 	f := &fields{b: snapshot.GetData()}
 	r := receivedSnapshot{place: f.position()}
@@ -317,8 +315,8 @@ func checkSnapshot(snapshot *pb.Snapshot) (receivedSnapshot, error) {
 	return r, walkSnapshot(r.file, func([]byte) error { return nil })
 }
 
-// install makes a leader's snapshot the whole of this storage: file, then state, then log, each durable before the
-// next is touched.
+// install replaces the storage with a leader's snapshot. It persists the file, the state and the emptied log, in that
+// order.
 func (s *storage) install(snapshot *pb.Snapshot, hard *pb.HardState) (position, []Voter, error) {
 	r, err := checkSnapshot(snapshot)
 	if err != nil {

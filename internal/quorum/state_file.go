@@ -25,20 +25,20 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// state is what a voter must remember beside its log and cannot rebuild from it. It lies in raft-state, next to the
-// log's segments, and is always replaced whole: tmp, fsync, rename, fsync of the directory.
+// state is the voter's persistent state that cannot be rebuilt from the log. It is stored in raft-state, next to the
+// segments, and replaced atomically.
 //
-// The file is four bytes "STLQ", a version byte, then fields in the order below (fixed 64-bit big-endian numbers,
-// uvarint lengths) and a CRC-32C of everything before it.
+// The format is "STLQ", a version byte, the fields in order (big-endian integers, uvarint lengths) and a CRC-32C of the
+// preceding bytes.
 type state struct {
-	// self is whose disk this is. Somebody else's file is refused.
+	// self is the owner. A file with a different identity is rejected.
 	self Identity
-	// term, vote and commit are raft's hard state. commit may lag: losing its last rises is harmless, but for changes
-	// of the voters (see saveMembershipCommit and inferMembershipCommit).
+	// term, vote and commit are raft's hard state. The stored commit may lag safely, except across voter changes (see
+	// saveMembershipCommit and inferMembershipCommit).
 	term, vote, commit uint64
-	// base is where the log starts: the end of a snapshot, or of nothing at all.
+	// base is the log's start: the end of a snapshot, or the initial position.
 	base position
-	// reset says that the log is being emptied to start at base.
+	// reset is set while the log is being emptied to restart at base.
 	reset bool
 	// snapshot is the newest snapshot, base if there is none but the bootstrap one; its EndOffset and Term name
 	// the file. Invariant: base.Index <= snapshot.Index <= commit.
@@ -48,7 +48,7 @@ type state struct {
 	voters     []Voter
 }
 
-// CorruptStateError says that the quorum state is there but unreadable. It cannot be rebuilt.
+// CorruptStateError means that the quorum state is unreadable. It cannot be rebuilt.
 type CorruptStateError struct {
 	File string
 	Err  error
@@ -108,7 +108,7 @@ func (s *state) encode() ([]byte, error) {
 
 var errShort = errors.New("ends early")
 
-// fields reads what the append functions wrote; the first short read sticks.
+// fields decodes the state file's fields and retains the first error.
 type fields struct {
 	b   []byte
 	err error
@@ -219,9 +219,8 @@ func readState(fsys vfs.FS, dir string, self Identity) (state, error) {
 	return s, nil
 }
 
-// StoredDirectoryID is the directory id under which the quorum state in a metadata directory was written; ok is false
-// where there is none that can be read. A voter that lost only the id in meta.properties is still that voter: a new id
-// would make it a stranger to its own quorum.
+// StoredDirectoryID returns the directory ID in the quorum state, if readable. It lets a voter keep its identity when
+// only the ID in meta.properties is lost.
 func StoredDirectoryID(fsys vfs.FS, dir string) (id kafka.UUID, ok bool) {
 	data, err := vfs.ReadFile(fsys, filepath.Join(partitionDir(dir), stateFileName))
 	if err != nil {

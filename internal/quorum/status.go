@@ -4,13 +4,13 @@ import (
 	"sync"
 )
 
-// Status is the quorum as this node knew it at one instant. It is immutable.
+// Status is an immutable snapshot of this node's view of the quorum.
 type Status struct {
 	// LeaderID is the node that leads, -1 while none is known. LeaderEpoch is raft's term.
 	LeaderID    int32
 	LeaderEpoch int32
-	// Leading: this node is the leader. Active: and its controller answers, since everything earlier leaders left is
-	// applied, and what the controller begins with is committed.
+	// Leading is set on the leader. Active is set once it has also applied all earlier terms and committed its
+	// activation records.
 	Leading, Active bool
 	// HighWatermark is the offset below which all is committed and applied here, -1 while that is unknown.
 	HighWatermark int64
@@ -24,10 +24,10 @@ type Status struct {
 	changed   chan struct{}
 }
 
-// Changed is closed when there is a newer status.
+// Changed returns a channel that is closed when a newer Status is published.
 func (s *Status) Changed() <-chan struct{} { return s.changed }
 
-// voter is the member with that node id.
+// voter returns the voter with the given node ID.
 func (s *Status) voter(nodeID int32) (Voter, bool) {
 	for _, v := range s.Voters {
 		if v.VoterID == nodeID {
@@ -37,7 +37,7 @@ func (s *Status) voter(nodeID int32) (Voter, bool) {
 	return Voter{}, false
 }
 
-// checkEpoch says whether a request under that leader epoch can be answered here.
+// checkEpoch verifies that this node is the running leader of the given epoch.
 func (s *Status) checkEpoch(epoch int32) error {
 	switch {
 	case epoch < s.LeaderEpoch:
@@ -69,7 +69,7 @@ func (b *statusBoard) get() *Status {
 	return b.cur
 }
 
-// update publishes what change makes of the newest status and wakes all who wait for it.
+// update publishes a modified copy of the status and wakes all waiters.
 func (b *statusBoard) update(change func(*Status)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

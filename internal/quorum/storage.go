@@ -22,7 +22,7 @@ import (
 
 const (
 
-	// recentBytes bounds the entries kept in memory: the tail, which is what raft reads back at once.
+	// recentBytes limits the in-memory cache of the log's tail.
 	recentBytes = 4 << 20
 	// scanBytes is how much of the log is read at a time.
 	scanBytes = 1 << 20
@@ -31,25 +31,24 @@ const (
 // TopicID is the id of the metadata topic.
 var TopicID = [16]byte{15: 1}
 
-// storage is raft's storage: the metadata log, an ordinary log in which every batch is one entry, and the state
-// file beside it. It implements raft.Storage; save and its siblings change it. It belongs to one goroutine, except
-// that the log's views may be read by any.
+// storage implements raft.Storage with the metadata log, one batch per entry, and the state file. One goroutine owns
+// it; log views may be read by any.
 //
-// Invariant: runs describes exactly the batches in the log from state.base on. A voter's term is on disk before any
-// batch of that term is, and nothing leaves it before both are.
+// Invariants: runs describes exactly the batches from state.base on. A term is durable before any of its batches, and
+// both are durable before messages are sent.
 type storage struct {
 	fs     vfs.FS
 	dir    string
 	log    *log.Log
 	logger *slog.Logger
 
-	state state // as it is on disk, but for commit, which may be ahead of it
+	state state // as on disk, except that commit may be ahead
 	// durableCommit is a commit index that is known to be on disk.
 	durableCommit uint64
 	runs          runs
-	// lastTimestamp is that of the last batch, which an empty entry takes over.
+	// lastTimestamp is the last batch's timestamp, which the next control batch inherits.
 	lastTimestamp int64
-	// highWatermark is what the log was told last.
+	// highWatermark is the value last set on the log.
 	highWatermark int64
 
 	// recent holds the last entries of the log, recentSize their bytes.
@@ -59,24 +58,24 @@ type storage struct {
 	// changed is the index of the last change of the membership that was applied, 0 for none.
 	changed uint64
 
-	// waitForRoom waits a little while the disk is full; false says that it is not to be waited for. nil is never.
+	// waitForDiskSpace sleeps on a full disk and reports whether to retry. If nil, writes are not retried.
 	waitForRoom func() bool
-	// hasRoom is told that a wait is over; nil: nobody.
+	// onDiskSpace, if set, is called when the wait for disk space ends.
 	hasRoom func()
 }
 
-// storageOptions say where the metadata log is and whose.
+// storageOptions configures openStorage.
 type storageOptions struct {
 	fs        vfs.FS
-	dir       string // of the partition, inside the metadata directory
+	dir       string // the partition directory
 	self      Identity
 	logConfig log.Config
 	now       func() time.Time // nil: time.Now
 	logger    *slog.Logger
 }
 
-// LostEntriesError says that the metadata log ends before something this voter knows to be committed: its disk lost
-// what had been synced. Going on could undo what the cluster was told.
+// LostEntriesError means that the log ends below the commit index, so the disk lost synced data. Starting could roll
+// back committed metadata.
 type LostEntriesError struct {
 	Dir             string
 	EndOffset       int64
@@ -90,8 +89,8 @@ func (e *LostEntriesError) Error() string {
 	return fmt.Sprintf("metadata log in %s ends at offset %d (index %d, 0 if below the snapshot), but index %d was committed (newest snapshot: offset %d, index %d): synced data is gone", e.Dir, e.EndOffset, e.LastIndex, e.Commit, e.SnapshotEndsAt, e.SnapshotAtIndex)
 }
 
-// openStorage reads back what a voter knew. ErrNotFormatted, *CorruptStateError, *ForeignDiskError and
-// *LostEntriesError mean that it must not start.
+// openStorage recovers the state and log. ErrNotFormatted, *CorruptStateError, *ForeignDiskError and *LostEntriesError
+// mean that the voter must not start.
 func openStorage(o storageOptions) (*storage, error) {
 	st, err := readState(o.fs, o.dir, o.self)
 	if err != nil {
@@ -102,7 +101,7 @@ func openStorage(o storageOptions) (*storage, error) {
 	}
 	l, err := log.Open(log.Options{
 		FS: o.fs, Dir: o.dir, Topic: kafka.MetadataTopic, Partition: 0, TopicID: TopicID, Config: o.logConfig,
-		// Every append is synced before the next thing happens, so what a snapshot holds is on disk.
+		// Every append is synced, so the log is durable up to the snapshot.
 		RecoveryPoint: st.snapshot.EndOffset, LogStart: st.base.EndOffset, HighWatermark: -1, Now: o.now, Logger: o.logger,
 	})
 	if err != nil {
@@ -122,9 +121,9 @@ func (s *storage) load() error {
 		return s.lost(end, 0)
 	}
 	if s.state.reset || end < s.state.snapshot.EndOffset {
-		// Either a snapshot was being installed, or the log lost what the snapshot holds: it starts over there.
+		// A snapshot install was interrupted, or the log ends below the snapshot. Restart the log at the snapshot.
 		if end > s.state.base.EndOffset || end < s.state.snapshot.EndOffset {
-			s.logger.Warn("metadata log starts over at its snapshot", "from", end, "to", s.state.snapshot.EndOffset)
+			s.logger.Warn("resetting metadata log to the latest snapshot", "from", end, "to", s.state.snapshot.EndOffset)
 		}
 		next := s.state
 		next.base, next.reset = next.snapshot, true
@@ -152,14 +151,13 @@ func (s *storage) load() error {
 	if err := s.inferMembershipCommit(); err != nil {
 		return err
 	}
-	// A process that was killed between writing or cutting and syncing left entries that a loss of power could still
-	// take, or bring back. Raft answers for what is here from now on.
+	// A killed process may have left an append or truncation unsynced. Raft assumes that the recovered log is durable.
 	return s.log.Flush()
 }
 
-// inferMembershipCommit raises the commit to the last change of the voters but one: no leader appends a change before the
-// one before it is committed. A crash between save and saveMembershipCommit leaves changes without their commit, and a
-// majority of the voters of two changes ago need have no voter in common with one of today's.
+// inferMembershipCommit raises the commit index to the second-to-last voter change, since a leader appends a change
+// only after the previous one commits. Otherwise a crash between save and saveMembershipCommit could leave this voter
+// two changes behind, with a majority disjoint from the current one.
 func (s *storage) inferMembershipCommit() error {
 	index, lastChange := s.state.commit, s.state.commit
 	from, _ := s.runs.offset(index + 1)
@@ -186,8 +184,8 @@ func (s *storage) lost(endOffset int64, lastIndex uint64) error {
 	}
 }
 
-// startOver empties the log and lets it begin at next.base. next.reset is on disk while that is under way, so that
-// a crash in the middle does it again.
+// startOver empties the log and restarts it at next.base. The persisted reset flag makes recovery repeat this after a
+// crash.
 func (s *storage) startOver(next state) error {
 	if err := writeState(s.fs, s.dir, &next); err != nil {
 		return err
@@ -216,15 +214,15 @@ func (s *storage) endOffset() int64 {
 	return view.EndOffset
 }
 
-// gapError says that no batch begins at an offset inside the metadata log, which has no gaps.
+// gapError means that the metadata log has no batch at an expected offset.
 type gapError struct{ offset int64 }
 
 func (e *gapError) Error() string {
 	return fmt.Sprintf("no batch of the metadata log begins at offset %d", e.offset)
 }
 
-// scan reads the headers of all batches into the table of runs. A crash in an append that rolled may have lost the end
-// of a segment but not the next one; nothing of such an append was ever acknowledged, and it is dropped.
+// scan rebuilds runs from the batch headers. A crash during a segment roll can leave a gap; that append was never
+// acknowledged, so the log is truncated there.
 func (s *storage) scan() error {
 	err := s.scanBatches()
 	var gap *gapError
@@ -245,8 +243,8 @@ func (s *storage) scanBatches() error {
 	})
 }
 
-// batches calls f for each batch from offset from, which begins one, up to offset to, until f says stop. The batch
-// is f's only during the call unless it copies it.
+// batches calls f for each batch in [from, to) until f returns false. from must be a batch boundary. The batch is valid
+// only during the call.
 func (s *storage) batches(from, to int64, chunk int, f func(record.Batch) (more bool, err error)) error {
 	view := s.log.View()
 	defer view.Release()
@@ -290,7 +288,7 @@ func (s *storage) batches(from, to int64, chunk int, f func(record.Batch) (more 
 	return nil
 }
 
-// readData copies the bytes a view's read found.
+// readData reads data into memory.
 func readData(data log.Data) ([]byte, error) {
 	if data.Length == 0 {
 		return nil, nil
@@ -302,19 +300,19 @@ func readData(data log.Data) ([]byte, error) {
 	return raw, nil
 }
 
-// InitialState is raft's hard state and the membership as of the newest snapshot.
+// InitialState implements raft.Storage. The membership is that of the latest snapshot.
 func (s *storage) InitialState() (*pb.HardState, *pb.ConfState, error) {
 	hard := &pb.HardState{Term: new(s.state.term), Vote: new(s.state.vote), Commit: new(s.state.commit)}
 	return hard, proto.Clone(s.state.membership).(*pb.ConfState), nil
 }
 
-// FirstIndex is the index of the first entry the log retains, or would.
+// FirstIndex implements raft.Storage.
 func (s *storage) FirstIndex() (uint64, error) { return s.state.base.Index + 1, nil }
 
-// LastIndex is the index of the last entry.
+// LastIndex implements raft.Storage.
 func (s *storage) LastIndex() (uint64, error) { return s.runs.lastIndex(), nil }
 
-// Term is the term of an entry, also of the one before the first.
+// Term implements raft.Storage.
 func (s *storage) Term(index uint64) (uint64, error) {
 	if term, ok := s.runs.term(index); ok {
 		return term, nil
@@ -367,11 +365,8 @@ func (s *storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 
 func (s *storage) firstRecent() uint64 { return s.runs.next - uint64(len(s.recent)) }
 
-// Snapshot describes the newest snapshot. Its data is what install needs beside the file, which who receives it
-// fetches.
-//
-// One from before the last change of the membership is none: a member that was added since would not find itself in it.
-// The next is being made then.
+// Snapshot implements raft.Storage. The data holds only the position and membership; the receiver fetches the file. A
+// snapshot older than the last voter change is unavailable, because a new voter would not find itself in it.
 func (s *storage) Snapshot() (*pb.Snapshot, error) {
 	if s.state.snapshot.Index < s.changed {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
@@ -391,7 +386,7 @@ func (s *storage) Snapshot() (*pb.Snapshot, error) {
 // index on.
 func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	if hard != nil && !raft.IsEmptyHardState(hard) {
-		// What is committed by now may lie in entries that are not on disk yet.
+		// Do not persist a commit index beyond the entries already on disk.
 		commit := hard.GetCommit()
 		if len(entries) > 0 {
 			commit = min(commit, entries[0].GetIndex()-1)
@@ -426,9 +421,8 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	return nil
 }
 
-// saveMembershipCommit writes down how far is committed if a change of the voters is among the committed entries. Any
-// other commit is learned again from the next leader; a voter that forgot this one would count votes among the old
-// voters and refuse the new, so that there may be no next leader.
+// saveMembershipCommit persists the commit index when a voter change commits. Other commits can be relearned from the
+// next leader, but a voter that reverted to the old voter set could prevent any election.
 func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
 	for _, e := range committed {
 		if e.GetType() != pb.EntryNormal && e.GetIndex() > s.durableCommit {
@@ -439,8 +433,8 @@ func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
 	return nil
 }
 
-// untilRoom does f again while it fails because the disk is full, which has changed nothing. Then nothing here goes on:
-// what waits is not answered, and what is running goes on under the cluster's last state.
+// retryWhileFull retries f, which must fail atomically, while the disk is full. This blocks the event loop; brokers
+// keep serving with their current metadata.
 func (s *storage) untilRoom(f func() error) error {
 	for told := false; ; told = true {
 		err := f()
@@ -465,7 +459,7 @@ func (s *storage) writeState(next *state) error {
 	return s.untilRoom(func() error { return writeState(s.fs, s.dir, next) })
 }
 
-// cut drops the entries from index on, which another leader replaced before they were committed.
+// truncate removes the uncommitted entries from index on, which a newer leader has replaced.
 func (s *storage) cut(index uint64) error {
 	if index == s.runs.next {
 		return nil
@@ -490,7 +484,7 @@ func (s *storage) cut(index uint64) error {
 	return s.findLastTimestamp()
 }
 
-// findLastTimestamp is for after a cut. Control batches repeat the timestamp before them, so any last batch will do.
+// findLastTimestamp reloads lastTimestamp from the last batch after a truncation.
 func (s *storage) findLastTimestamp() error {
 	s.lastTimestamp = s.state.base.Timestamp
 	last := s.runs.lastIndex()
@@ -504,7 +498,7 @@ func (s *storage) findLastTimestamp() error {
 	})
 }
 
-// append writes entries in one go.
+// append writes entries in a single log append.
 func (s *storage) append(entries []*pb.Entry) error {
 	var raw []byte
 	place := position{Index: s.runs.lastIndex(), Term: s.runs.lastTerm(), EndOffset: s.runs.nextOffs, Timestamp: s.lastTimestamp}
@@ -541,16 +535,16 @@ func (s *storage) append(entries []*pb.Entry) error {
 	return nil
 }
 
-// follow is the place after batch, an entry of that term, if the batch begins at p.
+// positionAfter returns the position after a batch of the given term that starts at p.
 func follow(p position, batch record.Batch, term uint64) position {
 	return position{Index: p.Index + 1, Term: term, EndOffset: batch.NextOffset(), Timestamp: batch.MaxTimestamp()}
 }
 
-// persistCommit writes down how far is committed, which save leaves to the next change of term: what is read back
-// after a restart need not be committed a second time.
+// persistCommit writes the commit index, which save persists only with a new term or vote, so that entries can be
+// applied immediately after a restart.
 func (s *storage) persistCommit() error { return writeState(s.fs, s.dir, &s.state) }
 
-// snapshotTaken makes place, whose file is complete, the newest snapshot.
+// snapshotTaken records the completed snapshot at pos as the latest.
 func (s *storage) snapshotTaken(place position, membership *pb.ConfState, voters []Voter) error {
 	next := s.state
 	next.snapshot, next.membership, next.voters = place, membership, voters
@@ -561,7 +555,7 @@ func (s *storage) snapshotTaken(place position, membership *pb.ConfState, voters
 	return nil
 }
 
-// startAt moves the log's start up to base, the end of a retained snapshot: first on record, then in the log.
+// startAt advances the log start to base, the end of a retained snapshot. It updates the state file first.
 func (s *storage) startAt(base position) error {
 	next := s.state
 	next.base = base
@@ -573,12 +567,12 @@ func (s *storage) startAt(base position) error {
 	if n := s.runs.next - 1 - base.Index; uint64(len(s.recent)) > n {
 		s.recent = s.recent[uint64(len(s.recent))-n:]
 	}
-	// A snapshot ends at or below what is committed, which the log may not have been told yet.
+	// The snapshot is committed, but the log's high watermark may lag.
 	s.setHighWatermark(base.EndOffset)
 	return s.log.AdvanceLogStart(base.EndOffset, "snapshot")
 }
 
-// setHighWatermark tells the log how far is committed. It never falls.
+// setHighWatermark raises the log's high watermark.
 func (s *storage) setHighWatermark(hw int64) {
 	if hw > s.highWatermark {
 		s.highWatermark = hw
@@ -586,7 +580,7 @@ func (s *storage) setHighWatermark(hw int64) {
 	}
 }
 
-// place is the position after the entry that ends at offset, which must be between two entries.
+// positionAt returns the position at offset, which must be a batch boundary.
 func (s *storage) place(offset int64) (position, error) {
 	if offset == s.state.base.EndOffset {
 		return s.state.base, nil

@@ -10,14 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// KeptQuorumState is where Kafka's quorum-state lies after a take-over, beside the one that this quorum writes.
+// KeptQuorumState is the name of the backup of Kafka's quorum-state that TakeOver makes.
 const KeptQuorumState = "quorum-state.kafka"
 
-// TakeOver makes a metadata log that Apache Kafka wrote this quorum's, of which self is the only voter. Kafka's bytes
-// stay where they are: a snapshot of the image at the log's end is put beside them, and the quorum's state begins
-// there, in Kafka's last epoch, so that the first leader's is above any that Kafka knew. The state comes last and is
-// what makes the log this quorum's: after a crash before it, the directory is still Kafka's and the take-over is done
-// again; after it, it is done. k must be what InspectKafka found, and the directory locked since.
+// TakeOver adopts a metadata log written by Apache Kafka, with self as the only voter. It leaves the segments
+// unchanged, writes a snapshot at the log end, and starts the quorum state in Kafka's last epoch so that the next
+// leader's epoch is higher. Writing the state is the commit point: after an earlier crash the takeover is repeated. k
+// must come from InspectKafka, with the directory locked since.
 func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	keep, err := vfs.ReadFile(fsys, filepath.Join(k.Dir, quorumStateName))
 	if err == nil {

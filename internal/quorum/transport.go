@@ -9,21 +9,19 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Transport brings raft's messages to the other voters. It may lose, repeat and reorder them. Mesh is the one over
-// controller listeners; tests have another.
+// Transport delivers raft messages to other voters. It may drop, duplicate or reorder them. PeerTransport is the
+// production implementation.
 //
-// A message with a snapshot leaves with its place and membership only. Whoever receives it gets the file from the
-// sender, and appends it to the data, before the message goes to Host.Receive.
+// A MsgSnap carries only its position and membership. The receiving transport must fetch the file and append it to the
+// data before calling Host.Receive.
 type Transport interface {
-	// Send takes messages for one voter and returns at once; it keeps them and must not change them. A voter that
-	// cannot be reached is reported by Host.Unreachable, a snapshot that was lost by Host.SnapshotLost, one that has arrived
-	// by Host.SnapshotDelivered.
+	// Send queues messages without blocking. It may retain but not modify them. Outcomes are reported through
+	// Host.Unreachable, Host.SnapshotLost and Host.SnapshotDelivered.
 	Send(to Voter, messages []*pb.Message)
 }
 
-// Admit says whether a peer that showed this identity is heard with these messages: nil, or a *ForeignVoterError. One that
-// does not know any voter yet, because it is to become one, takes any of its cluster at its word: what it hears brings it
-// the membership, and it has no vote before. It may be called concurrently.
+// Admit returns a *ForeignVoterError if messages from peer must be rejected. A joining controller, which has no voter
+// set yet, admits any peer of its cluster. It is safe for concurrent use.
 func (h *Host) Admit(peer Identity, messages ...*pb.Message) error {
 	return h.core.Admit(peer, messages...)
 }
@@ -31,9 +29,9 @@ func (h *Host) Admit(peer Identity, messages ...*pb.Message) error {
 // Admit is Host.Admit.
 func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	voters := c.board.get().Voters
-	// A leader or candidate that addresses this voter by its directory is of this quorum (Mesh.Reach keeps another from
-	// adding it), and may have been added while this one was away: only from such a peer can it learn so. Whose votes count
-	// is still decided by the voters known here, and an emptied disk neither leads nor stands for election.
+	// Admit a leader or candidate that addresses this voter's raft ID: it may have been added while this voter was
+	// down. This is safe because Reach prevents other quorums from adding this voter, only known voters' votes count,
+	// and a wiped node never campaigns.
 	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool { return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType()) })
 	if (len(voters) == 0 || leadsOrStands) && peer.ClusterID == c.o.Identity.ClusterID {
 		return nil
@@ -41,9 +39,8 @@ func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	return admit(c.o.Identity.ClusterID, voters, peer)
 }
 
-// Receive takes messages from a peer with that identity. Those that are not from it, or not from a voter at all, are
-// dropped. It waits while the host is busy, no longer than ctx, and returns when it has taken them; it may be called
-// concurrently.
+// Receive admits a peer and hands its messages to the event loop, blocking until they are accepted or ctx is done.
+// Misaddressed messages are dropped. It is safe for concurrent use.
 func (h *Host) Receive(ctx context.Context, peer Identity, messages []*pb.Message) error {
 	if err := h.Admit(peer, messages...); err != nil {
 		return err
@@ -51,14 +48,14 @@ func (h *Host) Receive(ctx context.Context, peer Identity, messages []*pb.Messag
 	return h.postWithin(ctx, func() error { return h.core.Receive(peer, messages) })
 }
 
-// Receive takes messages from a peer that was admitted under that identity.
+// Receive processes messages from a peer that passed Admit.
 func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 	from := RaftID(peer.NodeID, peer.DirectoryID)
 	delete(c.successors, from) // the voter is alive
 	for _, m := range messages {
 		if m.GetFrom() != from || m.GetTo() != c.node.id {
-			// At the address of a voter whose disk was emptied there is another now, which the sender is told.
-			c.log.Debug("raft message with another sender or receiver than its connection's", "peer", peer.String(), "type", m.GetType().String())
+			// Expected after this node's disk was wiped. The sender learns the new identity from the response.
+			c.log.Debug("dropping raft message: sender or recipient mismatch", "peer", peer.String(), "type", m.GetType().String())
 			continue
 		}
 		if err := c.node.step(m); err != nil {
@@ -69,7 +66,7 @@ func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 	return nil
 }
 
-// Unreachable says that messages to that voter were lost.
+// Unreachable reports that messages to v were lost.
 func (h *Host) Unreachable(v Voter) error {
 	return h.post(func() error {
 		h.core.Unreachable(v)
@@ -80,7 +77,7 @@ func (h *Host) Unreachable(v Voter) error {
 // Unreachable is Host.Unreachable.
 func (c *Core) Unreachable(v Voter) { c.node.raft.ReportUnreachable(raftIDOf(v)) }
 
-// SnapshotLost says that a snapshot did not reach that voter. Raft sends it nothing else until it hears that.
+// SnapshotLost reports a failed snapshot transfer. Raft pauses replication to v until it knows the outcome.
 func (h *Host) SnapshotLost(v Voter) error {
 	return h.post(func() error {
 		h.core.SnapshotLost(v)
@@ -91,8 +88,8 @@ func (h *Host) SnapshotLost(v Voter) error {
 // SnapshotLost is Host.SnapshotLost.
 func (c *Core) SnapshotLost(v Voter) { c.node.raft.ReportSnapshot(raftIDOf(v), raft.SnapshotFailure) }
 
-// SnapshotDelivered says that a snapshot has reached that voter. Raft goes on with what follows it then, also when the
-// voter's own word that it has taken it over is lost on the way back.
+// SnapshotDelivered reports a completed snapshot transfer, so that replication resumes even if v's raft response is
+// lost.
 func (h *Host) SnapshotDelivered(v Voter) error {
 	return h.post(func() error {
 		h.core.SnapshotDelivered(v)
@@ -105,9 +102,8 @@ func (c *Core) SnapshotDelivered(v Voter) {
 	c.node.raft.ReportSnapshot(raftIDOf(v), raft.SnapshotFinish)
 }
 
-// VoterGone says that a voter's process has ended: it closed its connection, and nobody listens at its address. If it
-// was the leader, it is forgotten, so that the others may elect another before its silence has lasted a whole election
-// timeout. Raft's rules are what they were: evidence that is wrong costs an election, no more.
+// VoterGone reports that v's process has exited: it closed its connection and refuses new ones. If v was the leader, an
+// election starts before the timeout. A false report costs at most an election.
 func (h *Host) VoterGone(v Voter) error {
 	return h.post(func() error { return h.core.VoterGone(v) })
 }
@@ -117,7 +113,7 @@ func (c *Core) VoterGone(v Voter) error {
 	if c.node.leader != raftIDOf(v) {
 		return nil
 	}
-	c.log.Info("the leader of the metadata log is gone", "leader", v.VoterID, "epoch", c.node.term, "cause", "it closed its connection and its listener refuses a new one")
+	c.log.Info("metadata quorum leader is down; scheduling an election", "leader", v.VoterID, "epoch", c.node.term, "cause", "connection closed and reconnect refused")
 	c.canvass()
 	return c.node.forgetLeader()
 }
@@ -144,10 +140,10 @@ func (c *Core) send(messages []*pb.Message) {
 	}
 }
 
-// maxMet bounds the peers that are remembered beside the voters.
+// maxExtraPeers limits the tracked peers that are not known voters.
 const maxMet = 64
 
-// meet notes where a peer is that speaks to this controller and is no voter as far as it knows: it has to be answered.
+// addPeer calls Core.AddPeer on the event loop, unless v is a known voter.
 func (h *Host) meet(ctx context.Context, v Voter) error {
 	if h.Status().votes(v) {
 		return nil
@@ -158,18 +154,18 @@ func (h *Host) meet(ctx context.Context, v Voter) error {
 	})
 }
 
-// Meet says where a peer is that speaks to this controller, which has to answer it also before it knows the voters.
+// AddPeer records the endpoints of a peer outside the known voter set, so that raft responses can reach it.
 func (c *Core) Meet(v Voter) {
 	if c.board.get().votes(v) {
 		return
 	}
 	if _, known := c.met[raftIDOf(v)]; !known && len(c.met) >= maxMet {
-		clear(c.met) // whoever still speaks is met again
+		clear(c.met) // active peers are added again by their next request
 	}
 	c.met[raftIDOf(v)] = v
 }
 
-// votes says whether that node is a voter with that directory.
+// votes reports whether v's node and directory ID belong to a voter.
 func (s *Status) votes(v Voter) bool {
 	known, ok := s.voter(v.VoterID)
 	return ok && known.VoterDirectoryID == v.VoterDirectoryID

@@ -14,10 +14,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// Verify checks what is special to the directory of a metadata log, Stele's or Kafka's: that every record is known and
-// follows from those before it, that each snapshot is whole and holds what the log holds up to it, and that the
-// quorum's files can be read and fit the log. The image is the cluster at the log's end, nil where it cannot be told.
-// The bytes of the log are for log.Verify. The error is the disk's.
+// Verify checks a metadata log written by Stele or Kafka: every record must replay, each snapshot must be complete and
+// match the log, and the quorum files must be consistent with it. It returns the image at the log end, or nil if that
+// cannot be built. err reports IO failures. Use log.Verify to check the segments themselves.
 func Verify(fsys vfs.FS, dir string) (img *metadata.Image, problems []log.Problem, err error) {
 	v := &logVerifier{fs: fsys, dir: dir, next: -1, kafkas: -1}
 	err = v.run()
@@ -32,11 +31,11 @@ type logVerifier struct {
 	dir      string
 	problems []log.Problem
 
-	img       *metadata.Image // at next, nil before a beginning was found
+	img       *metadata.Image // image at next; nil until offset 0 or a snapshot is read
 	next      int64
 	epoch     int32
 	first     int64 // offset of the first batch read
-	broken    bool  // the log does not lead on: no image behind it
+	broken    bool  // replay failed, so img is invalid
 	kafkas    int32 // the newest epoch that Kafka's own quorum led, -1 none
 	snapshots []SnapshotID
 }
@@ -46,7 +45,7 @@ func (v *logVerifier) found(file string, offset int64, format string, args ...an
 }
 
 func (v *logVerifier) run() error {
-	// The state first: whatever it says of the log is in the log by now.
+	// Read the state first, so that on a running node it cannot be ahead of the log.
 	st, err := v.state()
 	if err != nil {
 		return err
@@ -57,14 +56,14 @@ func (v *logVerifier) run() error {
 	if err := v.log(); err != nil {
 		return err
 	}
-	// Where Kafka went on with the log after Stele, raft-state is of no account: the next start takes over again.
+	// If Kafka wrote the log last, raft-state is obsolete and the next start repeats the takeover.
 	if st != nil && v.kafkas <= int32(st.term) {
 		v.fits(st)
 	}
 	return v.quorumState()
 }
 
-// state reads raft-state, nil where there is none: that is Kafka's, or nothing at all.
+// state reads raft-state. It returns nil if the file is missing or corrupt.
 func (v *logVerifier) state() (*state, error) {
 	data, err := vfs.ReadFile(v.fs, filepath.Join(v.dir, stateFileName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -107,7 +106,7 @@ func (v *logVerifier) quorumState() error {
 	return nil
 }
 
-// log replays the log, and meets each snapshot where it ends.
+// log replays the log and checks each snapshot at its end offset.
 func (v *logVerifier) log() error {
 	pending := slices.Clone(v.snapshots)
 	v.first = -1
@@ -173,13 +172,13 @@ func (v *logVerifier) replay(b record.Batch) {
 	v.img = delta.Apply(b.LastOffset(), b.PartitionLeaderEpoch())
 }
 
-// meet reads a snapshot where the log stands at its end, and compares it, or begins with it.
+// checkSnapshot compares a snapshot with the replayed image, or adopts it if there is no valid image.
 func (v *logVerifier) meet(id SnapshotID) error {
 	img, err := readImage(v.fs, filepath.Join(v.dir, id.file()), position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
 	var broken *SnapshotError
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil // retired meanwhile
+		return nil // deleted concurrently
 	case errors.As(err, &broken):
 		v.found(id.file(), -1, "%v", broken.Err)
 		return nil
@@ -213,7 +212,7 @@ func (v *logVerifier) meet(id SnapshotID) error {
 	return nil
 }
 
-// ShownState is a raft-state file for people.
+// ShownState is the content of a raft-state file, for display.
 type ShownState struct {
 	ClusterID      string   `json:"clusterId"`
 	NodeID         int32    `json:"nodeId"`
@@ -228,7 +227,7 @@ type ShownState struct {
 	VoterDirectory []string `json:"voterDirectories"`
 }
 
-// ParseState reads a raft-state file for showing it.
+// ParseState decodes a raft-state file for display.
 func ParseState(data []byte) (ShownState, error) {
 	st, err := decodeState(data)
 	if err != nil {
@@ -248,7 +247,7 @@ func ParseState(data []byte) (ShownState, error) {
 	return shown, nil
 }
 
-// VerifySnapshot says why a file is not a whole snapshot of known records, nil if it is.
+// VerifySnapshot checks that a file is a complete snapshot of known record types.
 func VerifySnapshot(fsys vfs.FS, name string) error {
 	err := readSnapshot(fsys, name, func(value []byte) error {
 		_, _, err := metadata.DecodeRecord(value)

@@ -13,15 +13,15 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// assignment is one partition as the cluster has decided on it.
+// assignment is a partition and its topic in the cluster metadata.
 type assignment struct {
 	topic *metadata.Topic
 	state *metadata.Partition
 }
 
-// Load opens the logs that the last process left, and renames away those that img does not have here. It is called
-// once, with the first image, before Apply. Logs that cannot be opened are answered for with the reason; the error is
-// that of a start that must not go on (one partition in two directories), or ctx's.
+// Load opens the existing logs and renames those that img does not assign to this broker. Call it once, with the first
+// image, before Apply. If a log cannot be opened, requests for its partition fail with the cause. Load returns an error
+// only if ctx is done or startup must abort (a partition is in two directories).
 func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -40,7 +40,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	return err
 }
 
-// judge says whether the log of tp, whose topic id is id, belongs to this broker.
+// classifyLog decides whether the log of tp, with the given topic ID, belongs to this broker.
 func (m *Manager) judge(img *metadata.Image, tp kafka.TopicPartition, id [16]byte) log.Verdict {
 	t, ok := img.Topic(tp.Topic)
 	switch {
@@ -63,10 +63,10 @@ func (m *Manager) judge(img *metadata.Image, tp kafka.TopicPartition, id [16]byt
 	return log.Verdict{Keep: true, Config: m.o.TopicConfig(img, tp.Topic).Log, Unusable: checkNotTiered(img, tp.Topic)}
 }
 
-// Apply takes over the cluster metadata: it creates, deletes and reconfigures logs and changes roles. delta is what led
-// from the image applied last to img; nil, or one that began elsewhere (a snapshot was loaded), makes it look at everything.
-// It is called from one goroutine, and does nothing after Close. When it returns every partition has its role; a partition that could not get it has
-// an error instead, and the others are not held up.
+// Apply creates, deletes and reconfigures logs and changes roles to match img. delta is the change since the last
+// applied image; if it is nil or has another base (after a snapshot load), all partitions are examined. A partition
+// that fails keeps its error and does not block the others. Apply is called from one goroutine and is a no-op after
+// Close.
 func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -106,8 +106,8 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	}
 	if reconfigure {
 		m.stopTiered(img)
-		// An ISR that shrank after min.insync.replicas rose must not move a high watermark under the old minimum: those
-		// who left it are eligible leaders.
+		// Raise min.insync.replicas before applying ISR shrinks. Otherwise the high watermark could advance under the
+		// old minimum, past replicas that are now eligible leaders (KIP-966).
 		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) { p.raiseMinISR(c.MinISR) })
 	}
 	now := m.now()
@@ -122,7 +122,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	}
 }
 
-// changedBy lists the partitions that delta touched, and drops those of topics it removed.
+// changedBy returns the partitions changed by delta and drops those of deleted topics.
 func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, tell *storm) (changed []assignment) {
 	for id, c := range delta.Topics {
 		if c.Removed {
@@ -145,7 +145,7 @@ func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, tell *st
 	return changed
 }
 
-// dropVanished removes the partitions that img does not have here.
+// dropVanished removes the hosted partitions that no longer exist in img.
 func (m *Manager) dropVanished(img *metadata.Image, tell *storm) {
 	for _, p := range m.partitions() {
 		t, ok := img.TopicByID(p.topicID)
@@ -166,7 +166,7 @@ func (m *Manager) dropTopic(id kafka.UUID, tell *storm) {
 	}
 }
 
-// drop ends a partition here and deletes its log. Whoever waits on it is answered with err.
+// drop stops a partition and deletes its log. Pending requests fail with err.
 func (m *Manager) drop(p *Partition, err error, cause string, tell *storm) {
 	m.remove(p)
 	m.fetchers.forget(p)
@@ -175,12 +175,12 @@ func (m *Manager) drop(p *Partition, err error, cause string, tell *storm) {
 	p.stop(err)
 	tell.dropped(p, cause)
 	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
-		m.o.Logger.Error("replica not deleted", "topic", p.topic, "partition", p.id, "error", err)
+		m.o.Logger.Error("failed to delete replica", "topic", p.topic, "partition", p.id, "error", err)
 		_ = p.failedIO(err)
 	}
 }
 
-// dropMoved removes the replicas that other brokers have now.
+// dropMoved removes the replicas that were reassigned to other brokers.
 func (m *Manager) dropMoved(changed []assignment, tell *storm) {
 	for _, a := range changed {
 		p := m.hosted(a)
@@ -197,7 +197,7 @@ func (m *Manager) hosted(a assignment) *Partition {
 	return m.byName[kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}]
 }
 
-// createMissing makes the logs of partitions that are new here, several at a time.
+// createMissing creates the logs of newly assigned partitions in parallel.
 func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 	type placed struct {
 		assignment
@@ -223,7 +223,7 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 	})
 }
 
-// takeRole gives one partition the role the cluster has decided on.
+// applyRole makes a partition leader or follower according to the metadata.
 func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 	p := m.hosted(a)
 	if p == nil || p.Err() != nil {
@@ -236,7 +236,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 		was, is, changed, err := p.lead(l, now)
 		switch {
 		case err != nil:
-			m.o.Logger.Error("leadership not taken", "topic", p.topic, "partition", p.id, "leaderEpoch", l.LeaderEpoch, "error", err)
+			m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id, "leaderEpoch", l.LeaderEpoch, "error", err)
 			_ = p.failedIO(err)
 			m.lost(p.topicID, p.id)
 		case changed:
@@ -263,11 +263,11 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 	}
 }
 
-// create opens or makes the log of a partition that is new here.
+// create opens or creates the log of a newly assigned partition.
 func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata.Partition, place *log.Place) error {
 	c := m.o.TopicConfig(img, t.Name)
 	assigned, _ := state.Directory(m.o.BrokerID)
-	// A replica that has never been placed, or a partition that has never changed, cannot have a log already.
+	// No log can exist yet if the replica has no directory assignment or the partition has never changed.
 	isNew := assigned == kafka.DirUnassigned || state.PartitionEpoch == 0
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
 	l, err := place.Create(tp, t.ID, c.Log, isNew)
@@ -285,14 +285,15 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	return nil
 }
 
-// placeOf is the path of the log directory that a partition's log goes to, "" for one to be chosen. It is missing when the
-// cluster counts on records that this broker has in a directory which is not here: an empty log in their place would be
-// taken for them. A replica that is not counted on any more is copied anew.
+// logDirFor returns the log directory for a partition, or "" if any may be chosen. It fails if the assigned directory
+// is missing while the replica is still electable, because an empty log would then replace committed records. A replica
+// that is not electable is replicated from scratch.
 func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	assigned, _ := a.state.Directory(m.o.BrokerID)
 	path, known := m.o.Directories[assigned]
 	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
-	// The controller hears of a move before the swap: the directory that it names may hold only the copy.
+	// A move is reported to the controller before promotion, so the assigned directory may hold only the future
+	// replica.
 	known = known && !m.o.Dirs.HasOrphanedFuture(tp, a.topic.ID)
 	if known || len(m.o.Directories) == 0 || assigned == kafka.DirUnassigned || a.state.PartitionEpoch == 0 {
 		return path, nil
@@ -310,7 +311,7 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 	return "", &log.StorageError{Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing}
 }
 
-// notOpened keeps why a partition that belongs here has no log, as the answer to whoever asks for it.
+// recordOpenFailure logs and stores the error of a log that failed to open. Requests for the partition return it.
 func (m *Manager) notOpened(a assignment, err error) {
 	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
 	m.mu.Lock()
@@ -319,20 +320,20 @@ func (m *Manager) notOpened(a assignment, err error) {
 	m.mu.Unlock()
 	if log.IsFull(err) {
 		if !log.IsFull(before) {
-			m.o.Logger.Error("replica not opened: the disk is full; it is tried again until there is room", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+			m.o.Logger.Error("failed to open replica: disk is full; retrying", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return
 	}
 	if errors.Is(err, core.ErrDirectoryMissing) {
 		if !errors.Is(before, core.ErrDirectoryMissing) {
-			m.o.Logger.Error("replica not opened: bring its log directory back, or delete the topic", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+			m.o.Logger.Error("failed to open replica: restore its log directory or delete the topic", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
 		return
 	}
 	if errors.Is(before, ErrTiered) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost {
 		return // reported already
 	}
-	m.o.Logger.Error("replica not opened", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+	m.o.Logger.Error("failed to open replica", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
 	var storage *log.StorageError
 	if errors.As(err, &storage) && storage.Offline {
 		m.DirectoryOffline(storage.Dir, storage)
@@ -341,7 +342,7 @@ func (m *Manager) notOpened(a assignment, err error) {
 	m.lost(a.topic.ID, a.state.ID)
 }
 
-// retryUnopened opens the partitions for which there was no room on disk.
+// retryUnopened retries the partitions that failed to open because the disk was full.
 func (m *Manager) retryUnopened() {
 	m.mu.RLock()
 	var wait []kafka.TopicPartition
@@ -381,7 +382,7 @@ func (m *Manager) retryUnopened() {
 	tell.done(img.Offset())
 }
 
-// forgetUnopened drops the reasons for partitions that do not belong here any more.
+// forgetUnopened clears the open errors of partitions that are no longer assigned to this broker.
 func (m *Manager) forgetUnopened(img *metadata.Image) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -392,20 +393,21 @@ func (m *Manager) forgetUnopened(img *metadata.Image) {
 	}
 }
 
-// lost tells the controller that a replica of ours is of no use, so that it stops counting on it.
+// reportLost assigns an unusable replica to the LOST directory, so that the controller treats it as offline (KIP-858).
 func (m *Manager) lost(topic kafka.UUID, partition int32) {
 	if m.o.DirectoryAssigned != nil {
 		m.o.DirectoryAssigned(topic, partition, kafka.DirLost)
 	}
 }
 
-// reconfigured says which topics' configuration a delta may have changed; nil for all, any false for none.
+// reconfigured returns the topics whose configuration delta may have changed (nil means all), and whether there are
+// any.
 func reconfigured(delta *metadata.Delta) (topics map[string]bool, any bool) {
 	topics = map[string]bool{}
 	for r := range delta.Configs {
 		switch r.Type {
 		case metadata.ResourceBroker:
-			return nil, true // the defaults beneath every topic
+			return nil, true // broker defaults affect every topic
 		case metadata.ResourceTopic:
 			topics[r.Name] = true
 		}
@@ -413,7 +415,7 @@ func reconfigured(delta *metadata.Delta) (topics map[string]bool, any bool) {
 	return topics, len(topics) > 0
 }
 
-// reconfigure puts configurations in force; topics nil: all.
+// reconfigure applies the configuration of the given topics, or of all topics if nil.
 func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 	if topics == nil && m.o.Rates != nil {
 		m.setRates(m.o.Rates(img))
@@ -422,7 +424,7 @@ func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
 		m.cleaner.SetOptions(m.o.Cleaner(img))
 	}
 	m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
-		p.roleMu.RLock() // or a copy that is just taking the log's place would keep the old settings
+		p.roleMu.RLock() // excludes promotion of a future replica with the old settings
 		p.log().SetConfig(c.Log)
 		p.roleMu.RUnlock()
 		p.setMinISR(c.MinISR)
@@ -446,7 +448,8 @@ func (m *Manager) eachConfig(img *metadata.Image, topics map[string]bool, f func
 	}
 }
 
-// DirectoryOffline stops every partition in the log directory at path, which has failed, and tells the broker, once.
+// DirectoryOffline stops every partition in the failed log directory at path and calls Options.DirectoryFailed. It is
+// idempotent.
 func (m *Manager) DirectoryOffline(path string, cause error) {
 	m.failedMu.Lock()
 	known := m.failedDirs[path]
@@ -462,7 +465,7 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 	}
 	for _, p := range m.partitions() {
 		if mv := m.moveOf(p); mv != nil && (mv.dest == path || p.directory() == path) {
-			mv.cancel(err) // without waiting: this may be the goroutine that moves it
+			mv.cancel(err) // do not wait: the caller may be the move's own goroutine
 		}
 		if p.directory() != path {
 			continue
@@ -471,7 +474,7 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 		p.stop(err)
 		if state, ok := m.image.Load().Partition(p.topic, p.id); ok {
 			if at, known := m.o.Directories[directoryOf(state, m.o.BrokerID)]; known && at != path {
-				m.lost(p.topicID, p.id) // the controller thinks that it is elsewhere
+				m.lost(p.topicID, p.id) // the metadata assigns it to another directory
 			}
 		}
 	}
@@ -485,13 +488,13 @@ func directoryOf(state *metadata.Partition, broker int32) kafka.UUID {
 	return id
 }
 
-// proposeISR asks the controller for an ISR change.
+// proposeISR sends an ISR change to the controller.
 func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
 	what := "expand"
 	if change.Joining < 0 {
 		what = "shrink"
 	}
-	m.o.Logger.Debug("isr change proposed", "topic", p.topic, "partition", p.id, "change", what, "joining", change.Joining,
+	m.o.Logger.Debug("ISR change proposed", "topic", p.topic, "partition", p.id, "change", what, "joining", change.Joining,
 		"leaving", change.Leaving, "from", p.Role().ISR, "leaderEpoch", change.LeaderEpoch, "partitionEpoch", change.PartitionEpoch)
 	m.sendISR(p, change)
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// KRaft's records say what the controller changed and not why. The causes here are read from the metadata before and
-// after, so they are the same under Apache Kafka's controllers.
+// KRaft records do not include the reason for a change. This file infers it by comparing metadata images, which also
+// works with Apache Kafka controllers.
 
-// absence says why a broker cannot hold its replica of a partition, "" if it can.
+// unavailableCause returns why a broker's replica is unavailable, or "" if it is available.
 func absence(img *metadata.Image, p *metadata.Partition, id int32) string {
 	b, registered := img.Broker(id)
 	dir, placed := p.Directory(id)
@@ -33,7 +33,7 @@ func absence(img *metadata.Image, p *metadata.Partition, id int32) string {
 	return ""
 }
 
-// electionCause says why a partition has the leader and leader epoch that it has in after. before is nil at the start.
+// electionCause returns why a partition's leader or leader epoch changed. before is nil at startup.
 func electionCause(before, after *metadata.Image, a assignment) (reason ledger.Reason, cause string) {
 	if before == nil {
 		return ledger.BrokerStarted, ""
@@ -59,7 +59,7 @@ func electionCause(before, after *metadata.Image, a assignment) (reason ledger.R
 	return ledger.PreferredElection, ""
 }
 
-// isrCause says why each replica left or joined an in-sync set.
+// isrCause describes why each replica left or joined the ISR.
 func isrCause(img *metadata.Image, was, is *core.Role) string {
 	var causes []string
 	p, known := img.Partition(is.Topic, is.Partition)
@@ -80,8 +80,8 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 	return strings.Join(causes, "; ")
 }
 
-// witness tells what those concerned cannot: that a broker was fenced, and that a partition has no leader. So that it
-// is told once, that is the task of the unfenced broker with the lowest id.
+// recordClusterEvents records broker fencing and leaderless partitions, which the affected brokers cannot record
+// themselves. To avoid duplicates, only the unfenced broker with the lowest ID does so.
 func (s *storm) witness(self int32, delta *metadata.Delta, changed []assignment) {
 	if own, ok := s.after.Broker(self); !ok || own.Fenced {
 		return

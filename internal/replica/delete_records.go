@@ -11,14 +11,15 @@ import (
 // HighWatermarkOffset, as the offset of DeleteRecords, stands for the high watermark.
 const HighWatermarkOffset int64 = -1
 
-// DeleteRecordsPartition asks to delete what lies below Offset.
+// DeleteRecordsPartition requests deletion of the records below Offset.
 type DeleteRecordsPartition struct {
 	Topic     string
 	Partition int32
 	Offset    int64
 }
 
-// DeletedRecords is what became of it. LowWatermark is the least log start of all live replicas, -1 beside an error.
+// DeletedRecords is the DeleteRecords result for one partition. LowWatermark is the lowest log start offset of the live
+// replicas, or -1 on error.
 type DeletedRecords struct {
 	Topic        string
 	Partition    int32
@@ -26,8 +27,8 @@ type DeletedRecords struct {
 	Err          error
 }
 
-// DeleteRecords moves log starts up, durably, and waits until the live followers have done the same, for no longer than
-// timeout (then ErrTimedOut; the leader's log start has moved all the same).
+// DeleteRecords durably advances log start offsets and waits up to timeout for the live followers to do the same
+// (KIP-107). On core.ErrTimedOut the leader's log start offset has still advanced.
 func (m *Manager) DeleteRecords(ctx context.Context, timeout time.Duration, req []DeleteRecordsPartition) []DeletedRecords {
 	out := make([]DeletedRecords, len(req))
 	partitions := make([]*Partition, len(req))
@@ -91,7 +92,7 @@ func (m *Manager) DeleteRecords(ctx context.Context, timeout time.Duration, req 
 	}
 }
 
-// deleteRecords moves the log start up to offset and returns where that is.
+// deleteRecords advances the log start offset and returns the resolved target offset.
 func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	role := p.role.Load()
 	if err := p.Err(); err != nil {
@@ -111,11 +112,11 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart,
 			LogEnd: pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch, HighWatermarkBound: true}
 	}
-	// Also when the log start is there already: an earlier try may have moved it, and found no room to make that durable.
+	// Do this even if the offset is unchanged: an earlier attempt may have failed to persist it on a full disk.
 	p.roleMu.RLock()
 	if now := p.role.Load(); now.LeadingSince != role.LeadingSince {
 		p.roleMu.RUnlock()
-		return 0, now.NotLeader() // other records may be below that offset by now
+		return 0, now.NotLeader() // the log may have been truncated and rewritten
 	}
 	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
 	p.roleMu.RUnlock()
@@ -126,7 +127,7 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	return offset, nil
 }
 
-// deletedBelow says whether the log starts of all live replicas have reached target.
+// deletedBelow reports whether the log start offsets of all live replicas have reached target.
 func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error) {
 	if err := p.Err(); err != nil {
 		return core.NoOffset, true, err

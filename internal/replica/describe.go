@@ -13,15 +13,15 @@ import (
 // LogDirDescription is a log directory with the replicas in it.
 type LogDirDescription struct {
 	Path string
-	// Err is why the directory is offline, nil while it is online; the rest is then empty.
+	// Err is set if the directory is offline. The following fields are then unset.
 	Err error
 	// Total and Usable are the bytes of the volume, -1 when unknown.
 	Total, Usable int64
-	// Room says how near to full the volume is, nil while that is not known or not looked at; Growing lists the topics
-	// that grow fastest there.
+	// DiskSpace is the volume's free-space status, or nil if unknown or not monitored. Growing lists its
+	// fastest-growing topics.
 	Room    *diskspace.Status
 	Growing []log.TopicGrowth
-	// Cordoned says that the directory takes no new replicas.
+	// Cordoned reports whether the directory is closed to new replicas (KIP-1066).
 	Cordoned bool
 	Replicas []ReplicaDescription
 }
@@ -31,19 +31,19 @@ type ReplicaDescription struct {
 	Topic     string
 	Partition int32
 	Size      int64 // bytes of its segments, indexes not counted
-	// OffsetLag is how far the log end is below the high watermark, which is 0 for the replica that serves, or, of a copy that
-	// is to take its place, below the log end of that.
+	// OffsetLag is how far the log end offset trails the high watermark or, for a future replica, the current replica's
+	// log end offset.
 	OffsetLag int64
 	IsFuture  bool
 }
 
-// LogDirs are the paths of the log directories, as MoveReplica knows them.
+// LogDirs returns the paths of all log directories, in the form that MoveReplica accepts.
 func (m *Manager) LogDirs() []string { return append(m.o.Dirs.Online(), m.o.Dirs.Offline()...) }
 
-// growingShown is how many of the topics that grow are listed.
+// growingShown is the maximum length of LogDirDescription.Growing.
 const growingShown = 5
 
-// DescribeLogDirs describes every log directory, in the order of the paths, its replicas in order of name.
+// DescribeLogDirs returns all log directories sorted by path, with replicas sorted by topic and partition.
 func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	var out []LogDirDescription
 	cordoned, rooms := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
@@ -93,7 +93,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	return out
 }
 
-// ProducerStates are the producers that the log remembers. Any replica answers, whatever its role.
+// ProducerStates returns the log's producer state, on leaders and followers alike.
 func (p *Partition) ProducerStates() ([]log.ProducerState, error) {
 	if err := p.Err(); err != nil {
 		return nil, err
@@ -101,29 +101,30 @@ func (p *Partition) ProducerStates() ([]log.ProducerState, error) {
 	return p.log().ProducerStates(), nil
 }
 
-// lateTxn is how long a coordinator may take to end a transaction whose time is up.
+// lateTxn is the grace period for a coordinator to abort a timed-out transaction.
 const lateTxn = 5 * time.Minute
 
-// Stats counts the replicas here, for gauges and health.
+// Stats holds this broker's replica counts for metrics and health checks.
 type Stats struct {
-	// Failed are partitions that are not copied any more because of an error here, until their leader epoch rises.
+	// Failed counts partitions whose replication is stopped by a local error until the next leader epoch.
 	Failed              int
 	Partitions, Leaders int
-	// Offline cannot be used: their directory has failed, or their log.
+	// Offline counts partitions whose log or log directory has failed.
 	Offline int
-	// Of those led here: with fewer in sync than replicas, and with fewer than min.insync.replicas.
+	// UnderReplicated and UnderMinISR count leaders whose ISR is smaller than the replica set and min.insync.replicas,
+	// respectively.
 	UnderReplicated, UnderMinISR int
-	// AtMinISR of those led here have exactly as many in sync as min.insync.replicas asks for.
+	// AtMinISR counts leaders whose ISR size equals min.insync.replicas.
 	AtMinISR int
-	// Waiting is how many requests are parked.
+	// Waiting is the number of requests in the purgatory.
 	Waiting int
-	// Producers is how many producer ids the logs remember, each counted once for every log.
+	// Producers is the number of tracked producer IDs, summed over all logs.
 	Producers int
-	// LateTxns counts the partitions with a transaction that is open for longer than any may be: it hangs.
+	// LateTxns counts partitions with a hanging transaction, open beyond the maximum timeout (KIP-664).
 	LateTxns int
 }
 
-// Stats counts now.
+// Stats returns the current counts.
 func (m *Manager) Stats() Stats {
 	s := Stats{Waiting: int(m.purgatory.waiting.Load()), Failed: m.fetchers.failed()}
 	m.mu.RLock()
@@ -159,7 +160,7 @@ func (m *Manager) Stats() Stats {
 	return s
 }
 
-// PartitionDescription is how one partition stands on this broker.
+// PartitionDescription is the state of one local replica.
 type PartitionDescription struct {
 	Partition int32
 	core.Positions
@@ -170,7 +171,7 @@ type PartitionDescription struct {
 	Segments    int
 }
 
-// DescribeTopic tells how the usable partitions of a topic stand here, by number.
+// DescribeTopic returns the online local replicas of a topic, sorted by partition.
 func (m *Manager) DescribeTopic(topic string) []PartitionDescription {
 	var out []PartitionDescription
 	for _, p := range m.partitions() {

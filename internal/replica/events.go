@@ -14,8 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Events counts each change of a role, of an in-sync set and of a log's positions. The log lines are written where the
-// change is made. The zero value is ready; all methods may be called concurrently.
+// Events counts role changes, ISR changes and log events. The zero value is ready for use and safe for concurrent use.
 type Events struct {
 	roles    [core.RoleFollower + 1]atomic.Int64
 	shrinks  atomic.Int64
@@ -28,27 +27,26 @@ type Events struct {
 	logs     [log.EventHeldByFuture + 1]atomic.Int64
 }
 
-// Counts is what has been counted since the start.
+// Counts holds the event totals since startup.
 type Counts struct {
 	// RoleChanges counts changes of a partition's leader or leader epoch, by the role this broker has after it.
 	RoleChanges map[core.RoleKind]int64
-	// ISRShrinks and ISRExpands count the committed changes of in-sync sets that this broker leads.
+	// ISRShrinks and ISRExpands count committed ISR changes of partitions that this broker leads.
 	ISRShrinks, ISRExpands int64
 	// ProduceTimeouts counts partitions of Produce requests that were not acknowledged in time.
 	ProduceTimeouts int64
-	// EpochsFenced and EpochsUnknown count the answers that a request's leader epoch is older, or newer, than the one here.
+	// EpochsFenced and EpochsUnknown count FENCED_LEADER_EPOCH and UNKNOWN_LEADER_EPOCH errors.
 	EpochsFenced, EpochsUnknown int64
-	// UncleanElections counts how often this broker came to lead a partition without being known to have all that was
-	// acknowledged.
+	// UncleanElections counts the unclean elections that made this broker leader.
 	UncleanElections int64
-	// CutUncommitted and CutCommitted count the offsets that followers here have cut because the leader's log has others:
-	// above the high watermark, where only acks=1 or 0 had acknowledged anything, and below it.
+	// TruncatedUncommitted and TruncatedCommitted count the divergent offsets that local followers truncated above and
+	// below the high watermark, respectively.
 	CutUncommitted, CutCommitted int64
 	// LogEvents counts truncations, moves of log start, recoveries and other events of logs.
 	LogEvents map[log.EventKind]int64
 }
 
-// Counts is a snapshot.
+// Counts returns a snapshot of the counters.
 func (e *Events) Counts() Counts {
 	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
@@ -63,7 +61,7 @@ func (e *Events) Counts() Counts {
 	return c
 }
 
-// LogEvent counts an event of a log; give it to the log directories as their OnEvent.
+// LogEvent counts a log event. Use it as the OnEvent callback of log.Dirs.
 func (e *Events) LogEvent(ev log.Event) {
 	if k := int(ev.Kind); k >= 0 && k < len(e.logs) {
 		e.logs[k].Add(1)
@@ -80,14 +78,14 @@ func (e *Events) isrChanged(shrink bool) {
 }
 func (e *Events) produceTimedOut() { e.timedOut.Add(1) }
 
-// offsetsCut counts what a cut from end to offset to takes.
+// countTruncation counts the offsets removed by truncating to the given offset.
 func (e *Events) offsetsCut(pos core.Positions, to int64) {
 	e.cut[0].Add(max(0, pos.End-max(to, pos.HighWatermark)))
 	e.cut[1].Add(max(0, pos.HighWatermark-to))
 }
 
-// uncleanElection tells and counts that this broker leads without being known to have all that was acknowledged. What was
-// lost shows where the others cut their logs.
+// uncleanElection records that this broker became leader in an unclean election. Any data loss becomes visible when the
+// followers truncate.
 func (s *storm) uncleanElection(is *core.Role, pos core.Positions) {
 	s.events.unclean.Add(1)
 	ledger.Record(s.logger, ledger.Entry{
@@ -99,24 +97,24 @@ func (s *storm) uncleanElection(is *core.Role, pos core.Positions) {
 	})
 }
 
-// applyLines is how many changes of one Apply are each told in full at info, fullLines how many requests in one second
-// are; of a storm of more the rest is told at debug, and summed up in one line.
+// Limits on info-level messages: applyLines per Apply call and fullLines per second. Further messages are logged at
+// debug level and summarized in one line.
 const (
 	applyLines = 5
 	fullLines  = 20
 )
 
-// storm tells the role changes of one Apply.
+// roleChangeLogger logs the role changes of one Apply call.
 type storm struct {
 	logger        *slog.Logger
 	events        *Events
-	before, after *metadata.Image // before is nil for the first
+	before, after *metadata.Image // before is nil at startup
 	told          int
 	created       int
 	drops         int
 }
 
-// roleChange tells one change: what the partition was, what it is, and why.
+// roleChange logs and counts a change of role, leader or leader epoch.
 func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
 	if was.Kind == is.Kind && was.Leader == is.Leader && was.LeaderEpoch == is.LeaderEpoch {
 		return
@@ -141,7 +139,7 @@ func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
 	}
 }
 
-// dropped tells that a replica was removed from here.
+// dropped logs the deletion of a local replica.
 func (s *storm) dropped(p *Partition, cause string) {
 	level := slog.LevelInfo
 	if s.drops++; s.drops > applyLines {
@@ -151,7 +149,7 @@ func (s *storm) dropped(p *Partition, cause string) {
 		"leaderEpoch", p.Role().LeaderEpoch, "endOffset", p.Positions().End, "cause", cause)
 }
 
-// done sums up what was told at debug only.
+// done summarizes the messages that were demoted to debug level.
 func (s *storm) done(offset int64) {
 	if s.created > 0 {
 		s.logger.Info("partitions created", "partitions", s.created, "metadataOffset", offset)
@@ -164,7 +162,7 @@ func (s *storm) done(offset int64) {
 	}
 }
 
-// tellEpoch tells and counts that a request was refused for its leader epoch; other errors are not its business.
+// logEpochError logs and counts a fenced or unknown leader epoch error. It ignores other errors.
 func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 	var fenced *core.FencedLeaderEpochError
 	var unknown *core.UnknownLeaderEpochError
@@ -195,7 +193,7 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 		"leaderEpoch", current.Epoch, "leader", current.Leader, "cause", api, "replica", replicaID)
 }
 
-// tellISR tells and counts one committed change of the in-sync set of a partition that this broker leads.
+// recordISRChange logs and counts a committed ISR change on the leader.
 func (m *Manager) tellISR(p *Partition, was, is *core.Role) {
 	if slices.Equal(was.ISR, is.ISR) {
 		return
@@ -206,7 +204,7 @@ func (m *Manager) tellISR(p *Partition, was, is *core.Role) {
 	if was.Kind == core.RoleLeader {
 		m.events.isrChanged(len(is.ISR) < len(was.ISR))
 	} else if !tooFew {
-		return // the election has told who is in sync
+		return // the election event already includes the ISR
 	}
 	full, hidden := m.isrLines.Allow(m.now(), fullLines)
 	if hidden > 0 {
@@ -224,14 +222,14 @@ func (m *Manager) tellISR(p *Partition, was, is *core.Role) {
 	})
 }
 
-// FollowEvent is what a follower made of its leader's answer for one partition: the step it took, with the error that it
-// names; or where it is about to cut its log. It is for tests that count which of them a run has seen.
+// FollowEvent describes how a follower handled one partition of a fetch response, or a truncation it is about to
+// perform. Tests use it to measure coverage.
 type FollowEvent struct {
 	Partition *Partition
 	Answer    core.FollowAnswer
 	Step      core.FollowStep
 	Err       error
-	// Leader is where the leader's history ends that differs, and Cut where this one is cut; nil unless it is.
+	// Leader is the leader's diverging epoch. Truncation is nil unless the follower truncates.
 	Leader core.OffsetAndEpoch
 	Cut    *core.Truncation
 }

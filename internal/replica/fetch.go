@@ -23,13 +23,13 @@ type FetchPartition struct {
 	MaxBytes           int
 }
 
-// FetchRequest asks for records of several partitions, in order.
+// FetchRequest lists the partitions to read, in order.
 type FetchRequest struct {
 	ReplicaID    int32
 	ReplicaEpoch int64 // broker epoch of a follower, -1 not supplied
 	Version      int16
-	// MinBytes, unless reached, makes the fetch wait for up to MaxWait. MaxBytes bounds the answer, except that its first
-	// batch always is whole.
+	// The fetch waits up to MaxWait for MinBytes. MaxBytes limits the response, except that the first batch is always
+	// complete (KIP-74).
 	MinBytes, MaxBytes int
 	MaxWait            time.Duration
 	Isolation          core.Isolation
@@ -40,7 +40,7 @@ type FetchRequest struct {
 // followerFetchVersion is the first version of Fetch in which consumers know how to read from a follower (KIP-392).
 const followerFetchVersion = 11
 
-// FetchedPartition is the answer for one partition. Beside an error all offsets are -1.
+// FetchedPartition is the Fetch result for one partition. On error all offsets are -1.
 type FetchedPartition struct {
 	Topic     string
 	TopicID   kafka.UUID
@@ -48,29 +48,29 @@ type FetchedPartition struct {
 	Err       error
 
 	HighWatermark, LastStableOffset, LogStartOffset int64
-	// HasDiverging: DivergingEpoch is where this log and the fetcher's history part; there are no records then.
+	// HasDiverging reports that the fetcher's log diverges at DivergingEpoch. No records are returned in that case.
 	HasDiverging   bool
 	DivergingEpoch core.OffsetAndEpoch
-	// PreferredReadReplica is the broker to ask instead, -1 none.
+	// PreferredReadReplica is the broker to fetch from instead, or -1 (KIP-392).
 	PreferredReadReplica int32
-	// Records are raw batches; Length 0 when there are none. They begin with the batch that holds the fetch offset, and
-	// the last may be cut. Valid until the result is released.
+	// Records holds raw batches, starting with the one that contains the fetch offset. The last may be partial. It is
+	// valid until the result is released.
 	Records log.Data
 	// AbortedTxns lists the aborted transactions among the records; nil unless read_committed.
 	AbortedTxns []log.AbortedTxn
 
 	view      *log.View
-	throttled bool          // the leader's side of its replication
-	held      bool          // and there are records that may not be given yet
-	traffic   *topicTraffic // nil when the partition is not here
+	throttled bool          // the leader replication quota applies
+	held      bool          // the quota withheld records
+	traffic   *topicTraffic // nil if the partition is not hosted
 }
 
-// FetchResult is the answer to a Fetch. Release it once its bytes have been sent, or dropped.
+// FetchResult is the result of a Fetch. The caller must release it after sending or discarding the records.
 type FetchResult struct {
 	Partitions []FetchedPartition
 }
 
-// Release lets go of the logs. Records must not be used after it; once more does nothing.
+// Release releases the log views, invalidating Records. It is idempotent.
 func (r *FetchResult) Release() {
 	for i := range r.Partitions {
 		f := &r.Partitions[i]
@@ -81,7 +81,7 @@ func (r *FetchResult) Release() {
 	}
 }
 
-// bytes is how much there is to send.
+// bytes returns the total size of the records.
 func (r *FetchResult) bytes() (n int) {
 	for i := range r.Partitions {
 		n += r.Partitions[i].Records.Length
@@ -89,9 +89,9 @@ func (r *FetchResult) bytes() (n int) {
 	return n
 }
 
-// Fetch reads all partitions. It answers at once when there are MinBytes, or an error, divergence or preferred replica
-// in some partition; otherwise it waits for more, no longer than MaxWait, and until ctx is done.
-// No log is held while it waits.
+// Fetch reads the requested partitions. It returns as soon as MinBytes are available or a partition has an error, a
+// diverging epoch or a preferred replica, and otherwise when MaxWait elapses or ctx is done. It holds no log views
+// while waiting.
 func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	res := m.fetch(ctx, req)
 	consumer, throttled := req.ReplicaID < 0, 0
@@ -131,7 +131,7 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	timer := time.NewTimer(until(m.now(), deadline))
 	defer timer.Stop()
 	for expired := false; ; {
-		// Read after the watches are in place, and again after each wake: nothing is missed.
+		// Read after registering the watches and after each wakeup, so that no append is missed.
 		res.Release()
 		if m.readAll(&req, res) || expired {
 			return res
@@ -148,9 +148,9 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	}
 }
 
-// whenUnheld tells when the leader's rate lets pass what it holds back of a follower's fetch; nil if it holds nothing. Those
-// partitions are not watched any more, since their records would wake the fetch again and again. The others are: producers
-// wait for them.
+// throttleTimer returns a channel that fires when the leader quota allows the withheld records, or nil if none were
+// withheld. It unwatches the throttled partitions, which would wake the fetch repeatedly. The others stay watched
+// because producers wait for their replication.
 func (m *Manager) whenUnheld(res *FetchResult, watches []watch) <-chan time.Time {
 	held := false
 	for i := range res.Partitions {
@@ -165,7 +165,7 @@ func (m *Manager) whenUnheld(res *FetchResult, watches []watch) <-chan time.Time
 	return time.After(max(time.Millisecond, m.leaderRate.pause(m.now())))
 }
 
-// watchFetch registers woken with every partition of req that is here.
+// watchFetch registers woken with every hosted partition of req.
 func (m *Manager) watchFetch(req *FetchRequest, woken signal) []watch {
 	kind := boundHighWatermark
 	switch {
@@ -185,7 +185,7 @@ func (m *Manager) watchFetch(req *FetchRequest, woken signal) []watch {
 	return watches
 }
 
-// readAll fills res. done is true when there is enough to answer, or a reason to.
+// readAll fills res and reports whether the fetch can complete.
 func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 	now := m.now()
 	left, minOne := req.MaxBytes, true
@@ -203,7 +203,7 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 	return done || res.bytes() >= req.MinBytes
 }
 
-// unanswered is the answer as it is beside an error.
+// emptyResult returns a result with no records and all offsets -1.
 func (in *FetchPartition) unanswered() FetchedPartition {
 	return FetchedPartition{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, PreferredReadReplica: -1,
 		HighWatermark: core.NoOffset, LastStableOffset: core.NoOffset, LogStartOffset: core.NoOffset}
@@ -229,8 +229,7 @@ func (m *Manager) readPartition(req *FetchRequest, in *FetchPartition, out *Fetc
 	}
 }
 
-// leaderHolds says whether a follower has to wait for records because its throttled partition has used up its rate. Those
-// in sync never wait.
+// throttlesFollower reports whether the leader replication quota delays a follower. ISR members are never throttled.
 func (p *Partition) leaderHolds(role *core.Role, follower int32, now time.Time) bool {
 	return p.leaderThrottled.Load() && !slices.Contains(role.ISR, follower) && p.m.leaderRate.pause(now) > 0
 }
@@ -286,7 +285,7 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 	return nil
 }
 
-// preferred is the replica that a consumer should ask instead of this leader, if there is one and it knows how to.
+// preferred returns the consumer's preferred read replica, if there is one and the request version supports it.
 func (p *Partition) preferred(req *FetchRequest, in *FetchPartition, role *core.Role, pos core.Positions) (id int32, ok bool) {
 	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != core.ConsumerID || req.Version < followerFetchVersion || role.Kind != core.RoleLeader {
 		return 0, false
@@ -296,7 +295,8 @@ func (p *Partition) preferred(req *FetchRequest, in *FetchPartition, role *core.
 	return p.state.PreferredReadReplica(req.RackID, in.FetchOffset, pos, p.m.broker)
 }
 
-// aborted lists the aborted transactions that may touch the records, by first offset, as readers meet them; never nil.
+// aborted returns the aborted transactions that may overlap the records, sorted by first offset. The slice is non-nil
+// on success.
 func aborted(v *log.View, offset int64, d log.Data) ([]log.AbortedTxn, error) {
 	if d.Length == 0 {
 		return []log.AbortedTxn{}, nil

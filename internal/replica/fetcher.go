@@ -17,14 +17,14 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// How followers pause after an error that passes by itself: first shortly, since a leader often has only not heard yet
-// that it is one, then longer, up to FetchBackoff.
+// firstBackoff is a follower's initial retry delay, which grows to FetchBackoff. It is short because a new leader is
+// often only slightly behind on metadata.
 const firstBackoff = 20 * time.Millisecond
 
-// newcomersInterval is the least time between two interruptions of a waiting fetch for partitions that were added.
+// interruptInterval is the minimum time between interruptions of a long-polling fetch to add partitions.
 const newcomersInterval = 50 * time.Millisecond
 
-// fetchers are the goroutines that copy partitions from their leaders, a few for each leader.
+// fetchers manages the replica fetcher goroutines, num.replica.fetchers per leader.
 type fetchers struct {
 	m       *Manager
 	running sync.WaitGroup
@@ -49,8 +49,8 @@ func newFetchers(m *Manager) *fetchers {
 	return f
 }
 
-// follow makes a partition be copied from its leader, from where its log ends; whatever copied it before does so no
-// more. It is called when the partition has its role.
+// follow starts replicating a partition from its log end offset, removing it from its previous fetcher. The follower
+// role must already be published.
 func (f *fetchers) follow(p *Partition, role *core.Role) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -96,7 +96,7 @@ func (f *fetchers) followLocked(p *Partition, role *core.Role) {
 	one.add(p)
 }
 
-// forget ends the copying of a partition.
+// forget stops replicating a partition.
 func (f *fetchers) forget(p *Partition) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -118,8 +118,7 @@ func (f *fetchers) close() {
 	f.running.Wait()
 }
 
-// failed is how many partitions are not copied any more because of an error here, until their leader epoch rises
-// (Kafka's FailedPartitionsCount).
+// failed returns the number of partitions stopped by a local error (Kafka's FailedPartitionsCount).
 func (f *fetchers) failed() (n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -136,7 +135,7 @@ func fetcherIndex(p *Partition, n int) uint32 {
 	return h.Sum32() % uint32(n)
 }
 
-// run lets one fetcher go on until it has no partitions left.
+// run drives a fetcher until it has no partitions left.
 func (f *fetchers) run(one *fetcher) {
 	leader := f.m.o.Leader(one.key.leader)
 	defer leader.Close()
@@ -154,7 +153,7 @@ func (f *fetchers) run(one *fetcher) {
 	}
 }
 
-// fetcher copies some of the partitions of one leader. Its goroutine alone changes their logs, under their roles.
+// fetcher replicates a subset of one leader's partitions. It is the only appender to their logs.
 type fetcher struct {
 	m   *Manager
 	key fetcherKey
@@ -162,20 +161,20 @@ type fetcher struct {
 	mu       sync.Mutex
 	parts    map[*Partition]*following
 	wake     chan struct{} // holds a token when parts has changed
-	interval time.Duration // the pause after the last failure of the leader as a whole
-	trouble  string        // of the leader as a whole, as it was logged
-	turn     int           // which partition is asked for first
-	broken   time.Time     // when a waiting fetch was interrupted last
+	interval time.Duration // backoff after the last failed request
+	trouble  string        // last logged request error
+	turn     int           // index of the first partition in the next request
+	broken   time.Time     // when a fetch was last interrupted
 }
 
-// following is how one partition is doing.
+// fetchState is a fetcher's state for one partition.
 type following struct {
-	pause   time.Duration // after the last error
-	until   time.Time     // asked for again then
+	pause   time.Duration // current backoff
+	until   time.Time     // end of the backoff
 	stopped bool          // until the leader epoch rises
-	failed  bool          // and that because of an error here
-	trouble string        // the last error, as it was logged
-	inSync  bool          // the last answer left nothing below the leader's high watermark: no quota holds it back
+	failed  bool          // stopped by a local error
+	trouble string        // last logged error
+	inSync  bool          // reached the leader's high watermark, so exempt from throttling
 }
 
 func (f *fetcher) add(p *Partition) {
@@ -216,18 +215,18 @@ func (f *fetcher) failed() (n int) {
 	return n
 }
 
-// asked is a query and whose it is.
+// fetchTarget is a partition in a fetch request, with its state.
 type asked struct {
 	p *Partition
 	s *following
 }
 
-// queries are what to ask now, and when there is more if nothing comes in between (zero: never).
+// queries returns the partitions to fetch now, and the time at which the next delayed one is due (zero if none).
 func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	select {
-	case <-f.wake: // whatever was added is asked for now
+	case <-f.wake: // this request covers any added partitions
 	default:
 	}
 	held := f.m.followerRate.pause(now)
@@ -250,7 +249,7 @@ func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next tim
 		return comparePartitions(a.p, b.p)
 	})
 	if n := len(of); n > 0 {
-		// An answer may be filled by the first partitions: each gets its turn.
+		// Rotate the order so that the first partitions cannot starve the rest by filling every response.
 		f.turn %= n
 		of = append(of[f.turn:n:n], of[:f.turn]...)
 	}
@@ -264,8 +263,7 @@ func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next tim
 	return qs, kept, next
 }
 
-// round asks once and does what the answer says. It reports false when there was nothing to ask and the fetcher may
-// have become idle.
+// round sends one fetch and processes the response. It returns false if there was nothing to fetch.
 func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	now := f.m.now()
 	qs, of, next := f.queries(now)
@@ -298,7 +296,7 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	return true
 }
 
-// idle waits until there may be something to ask.
+// idle waits until the partition set changes, ctx is done or next (if nonzero) is reached.
 func (f *fetcher) idle(ctx context.Context, next time.Time) {
 	if next.IsZero() {
 		select {
@@ -316,8 +314,7 @@ func (f *fetcher) idle(ctx context.Context, next time.Time) {
 	}
 }
 
-// interruptForNewcomers ends a fetch that waits when partitions were added that it does not ask for, or the pause of one
-// is over.
+// interruptOnChange cancels a long-polling fetch when the partition set changes or a partition's backoff ends.
 func (f *fetcher) interruptForNewcomers(ctx context.Context, interrupt func(), next time.Time) {
 	var due <-chan time.Time
 	if !next.IsZero() {
@@ -331,7 +328,7 @@ func (f *fetcher) interruptForNewcomers(ctx context.Context, interrupt func(), n
 	case <-due:
 	case <-f.wake:
 	}
-	// Many come at a time.
+	// Partitions are usually added in bursts; coalesce them.
 	pause := time.NewTimer(max(time.Millisecond, newcomersInterval-time.Since(f.broken)))
 	defer pause.Stop()
 	select {
@@ -343,20 +340,20 @@ func (f *fetcher) interruptForNewcomers(ctx context.Context, interrupt func(), n
 	}
 }
 
-// leaderFailed pauses after the leader could not be asked at all.
+// leaderFailed logs a request-level failure and backs off.
 func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return
 	}
 	if reason := err.Error(); reason != f.trouble {
 		f.trouble = reason
-		f.m.o.Logger.Info("leader not reached, asking again", "leader", f.key.leader, "cause", reason)
+		f.m.o.Logger.Info("fetch from leader failed; retrying", "leader", f.key.leader, "cause", reason)
 	}
 	f.interval = backoff.Next(f.interval, firstBackoff, f.m.o.FetchBackoff)
 	f.idle(ctx, f.m.now().Add(f.interval))
 }
 
-// take does what the answers say.
+// processResponse applies a fetch response to each partition.
 func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of []asked, answers []Followed) {
 	index := make(map[kafka.TopicIDPartition]int, len(qs))
 	for i := range qs {
@@ -371,7 +368,7 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 	}
 	take := func(t *taking) { t.step, t.err = t.p.takeFollowed(*t.q, t.a) }
 	all := make([]taking, 0, len(answers))
-	var syncing []*taking // their records begin a leader epoch
+	var syncing []*taking // these start a leader epoch, which needs an fsync
 	for i := range answers {
 		a := &answers[i]
 		key := kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}
@@ -379,7 +376,7 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		if !ok {
 			continue
 		}
-		delete(index, key) // one writer, even if a leader answers twice
+		delete(index, key) // ignore duplicates, so that each log has one writer
 		all = append(all, taking{asked: of[k], q: &qs[k], a: a})
 		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
 			syncing = append(syncing, t)
@@ -411,8 +408,8 @@ func (f *fetcher) setInSync(s *following, inSync bool) {
 	s.inSync = inSync
 }
 
-// awaitFlushes waits until all that was appended is as durable as flush.messages asks for: the next fetch tells the leader
-// that this replica has it, also what came from an earlier leader. The flushes run side by side.
+// awaitFlushes waits for the flushes that flush.messages requires, because the next fetch offset acknowledges all
+// appended records, including those from an earlier leader. The flushes run in parallel.
 func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
 	var all []*Partition
 	for _, a := range of {
@@ -443,13 +440,13 @@ func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
 	return true
 }
 
-// flushesFollowed says whether this is a follower with records that wait for their flush.
+// followerFlushPending reports whether this is a follower with records awaiting a required flush.
 func (p *Partition) flushesFollowed() bool {
 	pos := p.Positions()
 	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == core.RoleFollower
 }
 
-// settle notes how a partition is doing after an answer.
+// updateState updates a partition's backoff after a response and logs any new error.
 func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -478,15 +475,15 @@ func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
 	line := []any{"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset", pos.End, "cause", reason}
 	switch {
 	case step == core.FollowFail:
-		f.m.o.Logger.Error("following failed: not tried again before the leader epoch rises", line...)
+		f.m.o.Logger.Error("replication failed; partition stopped until the next leader epoch", line...)
 	case step == core.FollowStop:
-		f.m.o.Logger.Info("following stopped until metadata brings the new leader epoch", line...)
+		f.m.o.Logger.Info("replica fetch fenced; waiting for the new leader epoch", line...)
 	default:
-		f.m.o.Logger.Debug("follower backs off", line...)
+		f.m.o.Logger.Debug("replica fetch failed; backing off", line...)
 	}
 }
 
-// outOfRange asks the leader for its range, and does what that means.
+// outOfRange handles OFFSET_OUT_OF_RANGE by comparing the local log with the leader's offset range.
 func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (core.FollowStep, error) {
 	latest, earliest, err := askRange(ctx, leader, q)
 	if err != nil {
@@ -499,7 +496,8 @@ func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, 
 	return p.takeRange(q, latest, earliest)
 }
 
-// askRange asks where a leader's log ends and, if that is not below the position, where it begins; -1 is unknown.
+// fetchRange returns the leader's log end offset and, unless that is below the fetch offset, its log start offset. -1
+// means unknown.
 func askRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earliest int64, err error) {
 	last, err := leader.Offset(ctx, q, core.LatestTimestamp)
 	if err != nil || last.Offset < q.FetchOffset {
@@ -509,7 +507,7 @@ func askRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earlie
 	return last.Offset, first.Offset, err
 }
 
-// followQuery is what a fetcher of leader asks for this partition now; ok is false when it follows somebody else.
+// followQuery returns the partition's next fetch. ok is false unless it follows leader.
 func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 	if p.Err() != nil {
 		return q, false
@@ -527,7 +525,7 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 	return q, true
 }
 
-// takeFollowed does what a leader's answer to q says, unless the partition has moved on since.
+// applyFetched applies the leader's response to q, unless the fetch position has changed since.
 func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
 	now, ok := p.followQuery(p.Role().Leader)
 	if !ok {
@@ -546,8 +544,8 @@ func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step core.FollowSt
 	}
 }
 
-// asFollower runs f while the partition cannot change its role, if it still follows as q says. cut: f may move the end
-// back, which is news to everybody who waits.
+// asFollower runs f under roleMu if the partition is still a follower in q's leader epoch. If f may truncate, set
+// truncates to wake all waiters.
 func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.FollowStep, error) {
 	p.roleMu.RLock()
 	role := p.role.Load()
@@ -568,16 +566,16 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.Fo
 	err = p.failedIO(err)
 	var corrupt *record.CorruptError
 	if errors.As(err, &corrupt) {
-		return core.FollowBackoff, err // on the way here, or at the leader: never appended, perhaps sound the next time
+		return core.FollowBackoff, err // nothing was appended; the corruption may be transient
 	}
 	if log.IsFull(err) {
-		return core.FollowBackoff, err // it was taken back, and there may be room the next time
+		return core.FollowBackoff, err // the append was rolled back; space may be freed
 	}
 	return core.FollowFail, err
 }
 
-// storeFollowed appends records that the leader sent. What does not continue the log is never appended: one log's
-// history is then not the other's, and both ends are in the error.
+// storeFollowed appends the leader's records. It rejects batches that do not continue the local log, with an error that
+// describes both sides.
 func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
 	err := appendCopied(p.log(), (*log.Log).AppendAsFollowerDeferred, a.Records, q.CurrentLeaderEpoch, a.LogStart)
 	if err == nil {
@@ -588,12 +586,12 @@ func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
 	if !errors.As(err, &epoch) && !errors.As(err, &offset) {
 		return err
 	}
-	return fmt.Errorf("asked from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
+	return fmt.Errorf("fetched from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
 		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(a.Records), p.describeLog(), err)
 }
 
-// appendCopied appends another log's records with add. A log that ends inside of the first batch starts over and takes the
-// whole of it, if that costs nothing: it is empty, or all of it lies below logStart, which is the other log's.
+// appendReplicated appends a source log's records using add. If l ends inside the first batch, l restarts at that
+// batch's base offset, provided that no data is lost: l is empty or entirely below the source's logStart.
 func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32, logStart int64) error {
 	_, err := add(l, records, leaderEpoch)
 	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
@@ -612,7 +610,7 @@ func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo,
 	return err
 }
 
-// evidenceBatches is how many batches and epochs a line about differing logs names.
+// evidenceBatches limits the batches and epochs listed in a log mismatch error.
 const evidenceBatches = 8
 
 // describeSent lists the batches that a leader sent, by offsets and epoch.
@@ -635,7 +633,7 @@ func describeSent(records []byte) string {
 	return "[" + strings.Join(all, ", ") + "]"
 }
 
-// describeLog says where the log stands, and the latest of its epochs with the offsets at which they begin.
+// describeLog formats the log's offsets and latest epoch entries.
 func (p *Partition) describeLog() string {
 	v := p.log().View()
 	defer v.Release()
@@ -647,7 +645,7 @@ func (p *Partition) describeLog() string {
 	return fmt.Sprintf("log start %d, high watermark %d, end offset %d, epochs {%s}", v.LogStartOffset, v.HighWatermark, v.EndOffset, strings.Join(epochs, ", "))
 }
 
-// appendFollowed appends what the leader sent, then takes over its high watermark, then its log start.
+// appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
 func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
 	ahead := false
 	step, err := p.asFollower(q, false, func() error {
@@ -666,15 +664,15 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep,
 		return nil
 	})
 	if ahead && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, errAhead // the leader is not to be asked without a pause until metadata comes
+		return core.FollowBackoff, errAhead // avoid a busy loop until the metadata arrives
 	}
 	return step, err
 }
 
-// errAhead: all that the leader sent is of a later leader epoch than this broker knows (KAFKA-18723), or one cut batch.
-var errAhead = errors.New("the leader sends records of a leader epoch that is not known here yet")
+// errAhead means that a response held only batches of a newer leader epoch (KAFKA-18723), or one partial batch.
+var errAhead = errors.New("fetched records have a leader epoch newer than this broker's metadata")
 
-// truncateFollowed cuts the log where it leaves the leader's history.
+// truncateFollowed truncates the log at the point where it diverges from the leader's.
 func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoch) (core.FollowStep, error) {
 	return p.asFollower(q, true, func() error {
 		v := p.log().View()
@@ -687,8 +685,8 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 	})
 }
 
-// tellCut says what a truncation takes, before it does. One below the high watermark takes records that were
-// acknowledged: it follows an unclean election, or the loss of a disk.
+// logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
+// and happens only after an unclean election or disk loss.
 func (p *Partition) tellCut(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
 	if to >= pos.End {
 		return
@@ -704,7 +702,7 @@ func (p *Partition) tellCut(q FollowQuery, pos core.Positions, to int64, leader 
 	p.m.o.Logger.Info("truncating", line...)
 }
 
-// takeRange goes on after the leader said that the position is outside of its log.
+// applyRange truncates or resets the log to fit the leader's offset range after OFFSET_OUT_OF_RANGE.
 func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
 	var wait error
 	step, err := p.asFollower(q, true, func() error {
@@ -712,11 +710,11 @@ func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.Follo
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
 			p.m.events.offsetsCut(pos, to)
-			p.m.o.Logger.Warn("the leader's log ends before this one: truncating", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
+			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.log().TruncateTo(to, "the leader's log ends earlier")
 		case core.RangeStartOver:
-			p.m.o.Logger.Info("the leader's log begins after this one ends: starting over", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
+			p.m.o.Logger.Info("log end offset is below the leader's log start offset; truncating fully", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
 		case core.RangeUnknown:
@@ -732,11 +730,11 @@ func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.Follo
 	return step, err
 }
 
-// errInRange: the leader's log has moved meanwhile, or it has lost what it knew of its epochs (T10), and the same is
-// answered for ever.
-var errInRange = errors.New("the leader says that the position is out of a range that holds it")
+// errInRange means that the leader's range changed after the fetch, or that the leader lost its epoch cache (T10), in
+// which case the error persists.
+var errInRange = errors.New("leader returned OFFSET_OUT_OF_RANGE for an offset within its log")
 
-var errRangeUnknown = errors.New("the leader does not say where its log begins and ends")
+var errRangeUnknown = errors.New("leader's log start or end offset is unknown")
 
 func comparePartitions(a, b *Partition) int {
 	if a.topic != b.topic {

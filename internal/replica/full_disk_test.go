@@ -36,7 +36,7 @@ func TestAPartitionThatAFullDiskHasNoRoomForIsOpenedLater(t *testing.T) {
 	if _, err := n.m.Partition("late", 0); !log.IsFull(err) {
 		t.Fatalf("on a full disk: %v", err)
 	}
-	if lines := strings.Count(n.logs.String(), "replica not opened"); lines != 1 {
+	if lines := strings.Count(n.logs.String(), "failed to open replica"); lines != 1 {
 		t.Errorf("%d lines say so, want 1", lines)
 	}
 	fault.Clear()

@@ -7,25 +7,22 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Leader is what partitions are copied from: another broker that leads them, or, for the copy of a partition that moves to
-// another log directory, this broker's own replica, whatever its role. Both keep to one contract. It is used by one goroutine. Whoever implements it turns
-// what the other side answers into this package's errors.
+// Leader is a source of replication, like Kafka's LeaderEndPoint: a remote leader or, for a future replica, the local
+// replica in any role. It is used by one goroutine. Implementations translate protocol errors to those of package core.
 type Leader interface {
-	// Fetch asks for what follows each position, in the order of asked, and waits a while if there is nothing. An answer
-	// holds partitions that have news; the others may be left out. The error is that of all. Records are valid until the
-	// next call. When ctx ends the call returns, and what was asked is forgotten.
+	// Fetch long-polls for records at the given positions, in order. Unchanged partitions may be omitted. The error
+	// applies to the whole request. Records are valid until the next call. Canceling ctx abandons the request.
 	Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error)
-	// Offset asks for a position in one partition, with its epoch, by LatestTimestamp, EarliestTimestamp,
-	// EarliestLocalTimestamp or EarliestPendingUploadTimestamp. What is not known is -1, also the epoch of a known offset.
+	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
+	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).
 	Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error)
-	// EndOffset asks where an epoch ends: the greatest known one that is not above it, and the end of that. Both are -1 when
-	// it is not known.
+	// EndOffset returns the largest known epoch <= epoch and its end offset, or -1 for both.
 	EndOffset(ctx context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error)
-	// Close lets go of the leader.
+	// Close releases the connection, if any.
 	Close()
 }
 
-// FollowQuery is what a follower asks about one partition.
+// FollowQuery is one partition of a follower's fetch request.
 type FollowQuery struct {
 	Topic     string
 	TopicID   kafka.UUID
@@ -34,7 +31,7 @@ type FollowQuery struct {
 	LogStart int64 // of the follower's log
 }
 
-// Followed is the answer for one partition.
+// Followed is one partition of the response to a follower's fetch.
 type Followed struct {
 	TopicID   kafka.UUID
 	Partition int32
@@ -42,5 +39,5 @@ type Followed struct {
 	DivergingEpoch core.OffsetAndEpoch // with Diverging
 	HighWatermark  int64               // the leader's, -1 unknown
 	LogStart       int64               // the leader's, -1 unknown
-	Records        []byte              // raw batches, the last may be cut
+	Records        []byte              // raw batches; the last may be partial
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// ListOffsetsPartition asks for one offset.
+// ListOffsetsPartition is one partition of a ListOffsets request.
 type ListOffsetsPartition struct {
 	Topic              string
 	Partition          int32
@@ -14,7 +14,7 @@ type ListOffsetsPartition struct {
 	Timestamp          int64
 }
 
-// ListOffsetsRequest asks for offsets by time, or for special ones.
+// ListOffsetsRequest looks up offsets by timestamp or by a sentinel such as core.LatestTimestamp.
 type ListOffsetsRequest struct {
 	ReplicaID  int32
 	Isolation  core.Isolation
@@ -22,7 +22,7 @@ type ListOffsetsRequest struct {
 	Partitions []ListOffsetsPartition
 }
 
-// ListedOffset is the answer for one partition; all -1 beside an error.
+// ListedOffset is the ListOffsets result for one partition. On error all values are -1.
 type ListedOffset struct {
 	Topic     string
 	Partition int32
@@ -30,7 +30,8 @@ type ListedOffset struct {
 	Err error
 }
 
-// ListOffsets answers in the order of the request. A partition named twice is refused in every copy.
+// ListOffsets returns results in request order. Every occurrence of a duplicated partition fails with
+// core.ErrDuplicatePartition.
 func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 	named := make(map[kafka.TopicPartition]int, len(req.Partitions))
 	for i := range req.Partitions {
@@ -58,14 +59,14 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 	return out
 }
 
-// ListOffset answers one question about offsets.
+// ListOffset looks up one offset; see [core.Role.ListOffset].
 func (p *Partition) ListOffset(q core.OffsetQuery) (core.TimestampAndOffset, error) {
 	if err := p.Err(); err != nil {
 		return core.NoTimestampAndOffset, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	// The lookups see all that is local; what of it may be shown is decided after.
+	// Search the whole local log; role.ListOffset applies the visibility bound.
 	found := func(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
 		return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
 	}
@@ -80,7 +81,7 @@ func (p *Partition) ListOffset(q core.OffsetQuery) (core.TimestampAndOffset, err
 	return t, nil
 }
 
-// EpochQuery asks where a leader epoch ends.
+// EpochQuery is one partition of an OffsetForLeaderEpoch request.
 type EpochQuery struct {
 	Topic              string
 	Partition          int32
@@ -88,8 +89,8 @@ type EpochQuery struct {
 	LeaderEpoch        int32
 }
 
-// EpochEnd is the answer: the greatest epoch known that is not above the one asked for, and its end offset. Both are -1
-// when unknown, and beside an error.
+// EpochEnd holds the largest known epoch at or below the requested one, and its end offset. Both are -1 if unknown or
+// on error.
 type EpochEnd struct {
 	Topic     string
 	Partition int32
@@ -97,7 +98,7 @@ type EpochEnd struct {
 	Err error
 }
 
-// OffsetForLeaderEpoch answers in the order of the request.
+// OffsetForLeaderEpoch returns the end offset of each requested epoch, in request order (KIP-101).
 func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 	out := make([]EpochEnd, len(queries))
 	for i := range queries {
@@ -113,7 +114,8 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 	return out
 }
 
-// OffsetForLeaderEpoch says where epoch asked ends in this leader's log; current is the epoch the asker believes in.
+// OffsetForLeaderEpoch returns the end of the requested epoch in the leader's log. current is the client's current
+// leader epoch, or -1.
 func (p *Partition) OffsetForLeaderEpoch(current, asked int32) (core.OffsetAndEpoch, error) {
 	if err := p.Err(); err != nil {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err

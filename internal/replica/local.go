@@ -8,20 +8,19 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// localWait is how long a fetch of the copy of a partition waits for more.
+// localWait is the maximum wait of a future replica's fetch.
 const localWait = 200 * time.Millisecond
 
-// localLeader is this broker's own replica as what its copy in another directory is fetched from. It answers as another
-// broker would, with these differences: it need not lead; there is no broker epoch, and no progress is noted; the epoch at
-// the end of a log that does not lead is that of its last record, since a copy ends in it too.
+// localLeader serves a future replica from the current local replica. Unlike a remote leader, it works in any role and
+// tracks neither broker epoch nor progress. On a follower, the latest offset carries the epoch of the last record.
 type localLeader struct{ m *Manager }
 
-// Local makes an endpoint of this broker's own replicas, which answers to what the copy of a partition asks.
+// Local returns a Leader that reads this broker's own replicas.
 func (m *Manager) Local() Leader { return localLeader{m} }
 
 func (l localLeader) Close() {}
 
-// Fetch is Leader's.
+// Fetch implements Leader.
 func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
 	most := l.m.moveRate.most(localMaxBytes)
 	req := FetchRequest{ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
@@ -51,10 +50,10 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 	return out, nil
 }
 
-// localMaxBytes is how much is copied at a time.
+// localMaxBytes is the maximum size of a future replica's fetch.
 const localMaxBytes = 1 << 20
 
-// Offset is Leader's.
+// Offset implements Leader.
 func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
@@ -65,7 +64,7 @@ func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (
 	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
 }
 
-// EndOffset is Leader's.
+// EndOffset implements Leader.
 func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)

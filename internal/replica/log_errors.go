@@ -15,14 +15,14 @@ var (
 
 var errOffline = errors.New("the directory is offline")
 
-// The log's errors that pass through this package, for callers that know the log only through it.
+// Aliases of log errors, for callers that do not import package log.
 type (
-	// StorageError: a disk could not do what was asked; with Offline set, the whole directory is out.
+	// StorageError is a failed disk operation. If Offline is set, the whole log directory has failed.
 	StorageError = log.StorageError
-	// CorruptLogError: this one log is unusable.
+	// CorruptLogError means that a single log is unusable.
 	CorruptLogError = log.CorruptError
 	// UnexpectedOffsetError: the log does not end where AppendCoordinator's caller expected.
 	UnexpectedOffsetError = log.UnexpectedOffsetError
-	// LogOffsetOutOfRangeError: ReadLog was asked for an offset outside of the log.
+	// LogOffsetOutOfRangeError is returned by ReadLog for an offset outside the log.
 	LogOffsetOutOfRangeError = log.OffsetOutOfRangeError
 )

@@ -16,12 +16,12 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// TopicConfig is what a partition needs of its topic's effective configuration.
+// TopicConfig is the part of a topic's effective configuration that replicas use.
 type TopicConfig struct {
 	Log log.Config
 	// MinISR is min.insync.replicas, >= 1.
 	MinISR int
-	// LeaderThrottled and FollowerThrottled are the partitions of which this broker's replica is bounded by Rates.
+	// LeaderThrottled and FollowerThrottled select the local replicas to which Rates apply.
 	LeaderThrottled, FollowerThrottled Throttled
 }
 
@@ -32,40 +32,39 @@ type Options struct {
 	// Dirs are the log directories, opened; Close closes them. Their OnOffline should call Manager.DirectoryOffline, their
 	// OnEvent Events.LogEvent.
 	Dirs *log.Dirs
-	// Cleaner says how compaction runs under an image; nil: it does not.
+	// Cleaner returns the log cleaner's options for an image. If nil, compaction is disabled.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
-	// Directories are the paths of Dirs by directory id. Without an entry the place of a new replica is chosen here.
+	// Directories maps directory IDs to the paths in Dirs. A new replica without a known assignment gets a locally
+	// chosen directory.
 	Directories map[kafka.UUID]string
-	// TopicConfig is a topic's effective configuration under img. It is called by Apply, several times at once.
+	// TopicConfig returns a topic's effective configuration. Apply calls it concurrently.
 	TopicConfig func(img *metadata.Image, topic string) TopicConfig
-	// Rates bound replication under an image; nil: not at all.
+	// Rates returns the replication quotas for an image. If nil, replication is unthrottled.
 	Rates func(img *metadata.Image) Rates
-	// MoveThreads is how many replicas move to other log directories at once (num.replica.alter.log.dirs.threads, as many as
-	// there are directories).
+	// MoveThreads limits concurrent moves between log directories (num.replica.alter.log.dirs.threads; default: the
+	// number of directories).
 	MoveThreads int
-	// Usage is the size of the volume that holds a directory, and how much of it is free, in bytes; nil: not known.
+	// Usage returns the total and usable bytes of a directory's volume. It may be nil.
 	Usage  func(path string) (total, usable int64, err error)
-	Events *Events // nil: counted nowhere
+	Events *Events // optional
 	Logger *slog.Logger
 	Now    func() time.Time
 
-	// ReplicaLagMax is how long a follower may lack something and stay in the ISR (replica.lag.time.max.ms, 30 s).
+	// ReplicaLagMax is how long a follower may lag and stay in the ISR (replica.lag.time.max.ms, 30 s).
 	ReplicaLagMax time.Duration
 	// FetchMaxBytes bounds the MaxBytes of every Fetch (fetch.max.bytes, 55 MiB).
 	FetchMaxBytes int
-	// Leader makes an endpoint of the broker with that id, to copy partitions from; nil: partitions that follow stand still.
+	// Leader returns an endpoint for fetching from a broker. If nil, followers do not fetch.
 	Leader func(id int32) Leader
-	// Follow hears what followers make of their leaders' answers, on the goroutine of the fetcher, which may hold locks of
-	// the partition; nil: nobody.
+	// OnFollow, if set, is called when a follower processes a fetch response. Partition locks may be held.
 	Follow func(FollowEvent)
 	// Fetchers returns the number of fetchers per leader (num.replica.fetchers, at least 1). If nil, there is one.
 	Fetchers func(img *metadata.Image) int
-	// FetchBackoff is the longest pause of a follower after an error that passes by itself (replica.fetch.backoff.ms, 1 s).
+	// FetchBackoff is a follower's maximum delay after a retriable error (replica.fetch.backoff.ms, 1 s).
 	FetchBackoff time.Duration
 	// RackAware sends consumers to a replica in their rack (replica.selector.class).
 	RackAware bool
-	// MaxWaiting bounds the requests that wait at once; beyond, they are answered as if their time had run out.
-	// Default 100000.
+	// MaxWaiting limits the number of delayed requests; further ones time out immediately. The default is 100000.
 	MaxWaiting int
 
 	HighWatermarkCheckpointInterval time.Duration // replica.high.watermark.checkpoint.interval.ms, 5 s
@@ -74,25 +73,27 @@ type Options struct {
 	ProducerExpiryInterval          time.Duration // producer.id.expiration.check.interval.ms, 10 min
 	InitialDelay                    time.Duration // log.initial.task.delay.ms, 30 s
 
-	// VerifyTxn asks the transaction coordinator about partitions of a transaction, and returns an error or nil for each, in
-	// their order. It may wait, until ctx is done. nil: there is no coordinator, and every answer is ErrTxnUnverified.
+	// VerifyTxn verifies partitions with the transaction coordinator and returns one error or nil per partition, in
+	// order. It may block until ctx is done. If nil, verification fails with core.ErrTxnUnverified.
 	VerifyTxn func(ctx context.Context, v TxnVerification) []error
 	// TxnMaxTimeout is the longest time that a transaction may be open (transaction.max.timeout.ms, 15 min).
 	TxnMaxTimeout time.Duration
 
-	// AlterPartition asks the controller for an ISR change and calls done, from any goroutine, with its answer. It must
-	// not block. nil: the ISR is never changed from here, as on a node that is alone.
+	// AlterPartition sends an ISR change to the controller and calls done with the response, from any goroutine. It
+	// must not block. If nil, every change is rejected.
 	AlterPartition func(topic kafka.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR))
-	// The two below are called from any goroutine, perhaps from within Apply, and must not block, nor call Apply or Close.
+	// The following callbacks may run on any goroutine, including within Apply. They must not block or call Apply or
+	// Close.
 
-	// DirectoryAssigned hears that a replica is in another directory than the metadata says: where it was put when it was
-	// new, or metadata.DirLost when its log has become unusable, so that another replica must lead.
+	// DirectoryAssigned is called when a replica's directory differs from the metadata (KIP-858). directory is
+	// kafka.DirLost if the log is unusable.
 	DirectoryAssigned func(topic kafka.UUID, partition int32, directory kafka.UUID)
-	// DirectoryFailed hears, once for each, that the directory at path can no longer be used.
+	// DirectoryFailed is called once for each log directory that fails.
 	DirectoryFailed func(path string, cause error)
 }
 
-// Manager hosts this broker's partitions. Apply is called from one goroutine; everything else concurrently.
+// Manager hosts this broker's partitions. Apply must be called from one goroutine; other methods are safe for
+// concurrent use.
 type Manager struct {
 	o         Options
 	events    *Events
@@ -100,7 +101,7 @@ type Manager struct {
 	fetchers  *fetchers
 	moves     *moves
 	traffic   trafficTable
-	// What replication may take and give.
+	// Replication quotas.
 	leaderRate, followerRate, moveRate byteRate
 	closing                            chan struct{} // closed when Close begins
 	stopped                            sync.WaitGroup
@@ -109,7 +110,7 @@ type Manager struct {
 
 	image    atomic.Pointer[metadata.Image]
 	applying sync.Mutex      // held by Apply and by Close
-	applied  *metadata.Image // the last one that Apply took over, nil none; guarded by applying
+	applied  *metadata.Image // last applied image, or nil; guarded by applying
 	// cleaner is nil when there is none; guarded by applying, as is stopCleaner.
 	cleaner     *log.Cleaner
 	stopCleaner context.CancelFunc
@@ -117,7 +118,7 @@ type Manager struct {
 	mu     sync.RWMutex // guards the maps
 	byName map[kafka.TopicPartition]*Partition
 	byID   map[kafka.TopicIDPartition]*Partition
-	// unopened are partitions that belong here and whose logs could not be opened, with the reason.
+	// unopened holds the errors of assigned partitions whose logs failed to open.
 	unopened map[kafka.TopicPartition]error
 
 	isrLines   quota.LogLimiter
@@ -168,7 +169,7 @@ func (o Options) complete() Options {
 	return o
 }
 
-// New makes a manager without partitions and starts its scheduler; Apply brings the partitions.
+// New creates an empty Manager and starts its background tasks. Call Load and Apply to add partitions.
 func New(o Options) *Manager {
 	m := &Manager{
 		o: o.complete(), closing: make(chan struct{}),
@@ -185,7 +186,7 @@ func New(o Options) *Manager {
 	return m
 }
 
-// startCleaner begins compaction under the first image.
+// startCleaner starts the log cleaner, if configured.
 func (m *Manager) startCleaner(img *metadata.Image) {
 	if m.o.Cleaner == nil {
 		return
@@ -195,7 +196,7 @@ func (m *Manager) startCleaner(img *metadata.Image) {
 	m.stopped.Go(func() { m.cleaner.Run(ctx) })
 }
 
-// CleanerStats are the numbers of compaction; ok is false while there is none.
+// CleanerStats returns the log cleaner's statistics. ok is false if it has not been started.
 func (m *Manager) CleanerStats() (s log.CleanerStats, ok bool) {
 	m.applying.Lock()
 	defer m.applying.Unlock()
@@ -220,17 +221,17 @@ func (m *Manager) broker(id int32) (core.BrokerStatus, bool) {
 	return core.BrokerStatus{Epoch: b.Epoch, Fenced: b.Fenced, ShuttingDown: b.InControlledShutdown, Rack: rack}, true
 }
 
-// Partition finds a partition hosted here. Errors: *log.StorageError or *log.CorruptError when its log cannot be used,
-// *NotLeaderOrFollowerError when the cluster knows it but it is not here, ErrUnknownTopicOrPartition otherwise.
+// Partition returns a hosted partition. It fails with *log.StorageError or *log.CorruptError if the log is unusable,
+// *core.NotLeaderOrFollowerError if the partition exists only on other brokers, and core.ErrUnknownTopicOrPartition if
+// it does not exist.
 func (m *Manager) Partition(topic string, partition int32) (*Partition, error) {
 	if topic == "" {
-		return nil, core.ErrUnknownTopicOrPartition // and not the topic without an id
+		return nil, core.ErrUnknownTopicOrPartition // find would treat "" as a lookup by ID
 	}
 	return m.find(topic, kafka.UUID{}, partition)
 }
 
-// PartitionByID finds a partition by its topic's id. Errors are Partition's, and ErrUnknownTopicID when the cluster
-// knows no topic with that id.
+// PartitionByID is like Partition but takes a topic ID. It also fails with core.ErrUnknownTopicID.
 func (m *Manager) PartitionByID(id kafka.UUID, partition int32) (*Partition, error) {
 	return m.find("", id, partition)
 }
@@ -254,7 +255,7 @@ func (m *Manager) find(topic string, id kafka.UUID, partition int32) (*Partition
 	return p, nil
 }
 
-// notHosted is why a partition was not found.
+// notHosted returns the error for a partition that this broker does not host.
 func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error {
 	img := m.image.Load()
 	t, ok := img.Topic(topic)
@@ -279,7 +280,7 @@ func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error 
 	return &core.NotLeaderOrFollowerError{Topic: t.Name, Partition: partition, Current: core.LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch}}
 }
 
-// partitions is a copy of the list of all that are hosted.
+// partitions returns a snapshot of the hosted partitions.
 func (m *Manager) partitions() []*Partition {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -305,8 +306,8 @@ func (m *Manager) remove(p *Partition) {
 	delete(m.byID, kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id})
 }
 
-// Close ends all waiting, writes the checkpoints, and closes the logs cleanly, leaving the clean shutdown marker with
-// brokerEpoch (-1: not known). When ctx ends first the stop counts as unclean. Requests after it fail with ErrClosed.
+// Close fails pending requests, writes the checkpoints, closes the logs and writes the clean shutdown marker with
+// brokerEpoch (-1 if unknown). If ctx expires first, the shutdown is unclean. Later requests fail with core.ErrClosed.
 func (m *Manager) Close(ctx context.Context, brokerEpoch int64) error {
 	m.closeOnce.Do(func() {
 		close(m.closing)

@@ -15,32 +15,32 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Errors of MoveReplica, beside those of the log directories and of Partition.
+// Errors returned by MoveReplica.
 var (
-	// ErrReplicaNotHere: this broker has no replica of the partition yet. The wish is kept for when it gets one.
+	// ErrReplicaNotHere means that this broker has no replica yet. The directory is remembered as the preferred one.
 	ErrReplicaNotHere = errors.New("this broker has no replica of the partition")
-	// ErrUnknownLogDir, ErrCordonedLogDir and ErrTopicNameTooLong are the log's.
+	// ErrUnknownLogDir, ErrCordonedLogDir and ErrTopicNameTooLong are aliases of log errors.
 	ErrUnknownLogDir    = log.ErrUnknownLogDir
 	ErrCordonedLogDir   = log.ErrCordoned
 	ErrTopicNameTooLong = log.ErrTopicNameTooLong
 )
 
-// move is a partition on its way to another log directory: its copy there follows it as a follower follows a leader, and
-// takes its place once it has everything and the controller has taken note.
+// move relocates a replica to another log directory (KIP-113). A future replica fetches from the current one and
+// replaces it once it has caught up and the controller has committed the directory assignment.
 type move struct {
 	m      *Manager
 	p      *Partition
 	dest   string
-	destID kafka.UUID // zero: the controller need not know
+	destID kafka.UUID // if zero, the controller is not notified
 	source Leader
-	cancel context.CancelCauseFunc // gives the move up
+	cancel context.CancelCauseFunc // aborts the move
 	done   chan struct{}
 
-	reported bool   // the controller was told that the replica is in dest
-	trouble  string // the last, as it was logged
+	reported bool   // the assignment to dest was sent to the controller
+	trouble  string // last logged error
 }
 
-// moves are those under way, and wishes those for partitions that are not here yet.
+// moves tracks the running moves, and the preferred directories of partitions that are not hosted yet.
 type moves struct {
 	mu      sync.Mutex
 	all     map[*Partition]*move
@@ -66,10 +66,9 @@ func (s *moves) close() {
 	s.running.Wait()
 }
 
-// MoveReplica makes a replica of this broker be copied to the log directory at path, and returns at once. A move of it that
-// is under way to another directory ends, and its copy goes: a move to where the replica is does nothing else. Errors:
-// ErrTopicNameTooLong, ErrUnknownLogDir, ErrCordonedLogDir, ErrReplicaNotHere, ErrUnknownTopicOrPartition,
-// *log.StorageError.
+// MoveReplica starts moving a replica to the log directory at path and returns immediately. It aborts any move to a
+// different directory, so passing the current directory cancels a move. Errors: ErrTopicNameTooLong, ErrUnknownLogDir,
+// ErrCordonedLogDir, ErrReplicaNotHere, core.ErrUnknownTopicOrPartition, *log.StorageError.
 func (m *Manager) MoveReplica(topic string, partition int32, path string) error {
 	tp := kafka.TopicPartition{Topic: topic, Partition: partition}
 	if err := m.o.Dirs.CheckFuture(tp, path); err != nil {
@@ -85,7 +84,7 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	case err != nil:
 		return err
 	}
-	m.applying.Lock() // the partition is not dropped meanwhile
+	m.applying.Lock() // prevents a concurrent drop
 	defer m.applying.Unlock()
 	if err := p.Err(); err != nil {
 		return err
@@ -94,7 +93,7 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 		if mv.dest == path {
 			return nil
 		}
-		m.endMove(p, "another directory is wanted")
+		m.endMove(p, "a different log directory was requested")
 	}
 	if p.directory() == path {
 		return nil
@@ -103,7 +102,7 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	if _, err := m.o.Dirs.CreateFuture(tp, path, start); err != nil {
 		return err
 	}
-	m.o.Logger.Info("replica moves to another log directory", "topic", topic, "partition", partition, "from", p.directory(), "to", path, "logStart", start,
+	m.o.Logger.Info("log directory move started", "topic", topic, "partition", partition, "from", p.directory(), "to", path, "logStart", start,
 		"endOffset", p.Positions().End)
 	m.beginMove(p, path)
 	return nil
@@ -115,7 +114,7 @@ func (m *Manager) moveOf(p *Partition) *move {
 	return m.moves.all[p]
 }
 
-// beginMove lets the copy that there is follow p.
+// beginMove starts replicating p to its existing future replica.
 func (m *Manager) beginMove(p *Partition, path string) {
 	mv := &move{m: m, p: p, dest: path, source: m.Local(), done: make(chan struct{})}
 	for id, at := range m.o.Directories {
@@ -135,7 +134,7 @@ func (m *Manager) beginMove(p *Partition, path string) {
 	m.moves.running.Go(func() {
 		defer close(mv.done)
 		defer cancel(nil)
-		// A broker that stops keeps the copy, for the next start to go on with.
+		// On shutdown, keep the future replica so that the move resumes after a restart.
 		if cause := mv.run(ctx); cause != nil && m.moves.ctx.Err() == nil {
 			mv.giveUp(cause)
 		}
@@ -145,7 +144,7 @@ func (m *Manager) beginMove(p *Partition, path string) {
 	})
 }
 
-// resumeMoves goes on with the moves that the last process had under way, and begins those that were wished for.
+// resumeMoves resumes moves interrupted by a restart and starts those requested before the replica existed.
 func (m *Manager) resumeMoves(changed []assignment) {
 	m.moves.mu.Lock()
 	none := len(m.moves.wishes) == 0
@@ -169,11 +168,11 @@ func (m *Manager) resumeMoves(changed []assignment) {
 		}
 		if l, ok := m.o.Dirs.Future(tp); ok {
 			path := l.LogDir()
-			m.o.Logger.Info("move to another log directory goes on", "topic", p.topic, "partition", p.id, "from", p.directory(), "to", path)
+			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(), "to", path)
 			m.beginMove(p, path)
 		} else if wished && wish != p.directory() {
 			if _, err := m.o.Dirs.CreateFuture(tp, wish, p.Positions().LogStart); err != nil {
-				m.o.Logger.Warn("replica not moved", "topic", p.topic, "partition", p.id, "to", wish, "cause", err)
+				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id, "to", wish, "cause", err)
 				continue
 			}
 			m.beginMove(p, wish)
@@ -181,7 +180,7 @@ func (m *Manager) resumeMoves(changed []assignment) {
 	}
 }
 
-// endMove gives up a move, if there is one, and its copy. Nothing of it runs any more when it returns.
+// endMove aborts p's move, if any, and waits for its goroutine to exit.
 func (m *Manager) endMove(p *Partition, cause string) {
 	if mv := m.moveOf(p); mv != nil {
 		mv.cancel(errors.New(cause))
@@ -189,19 +188,19 @@ func (m *Manager) endMove(p *Partition, cause string) {
 	}
 }
 
-// giveUp deletes the copy, and takes back what the controller was told.
+// abort deletes the future replica and reverts the directory assignment.
 func (mv *move) giveUp(cause error) {
 	m, p := mv.m, mv.p
-	m.o.Logger.Info("move to another log directory given up", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
+	m.o.Logger.Info("log directory move aborted", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
 	if err := m.o.Dirs.DropFuture(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
-		m.o.Logger.Warn("copy not deleted", "topic", p.topic, "partition", p.id, "error", err)
+		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
 	}
 	if mv.reported && p.Err() == nil {
 		m.reportPlace(p)
 	}
 }
 
-// reportPlace tells the controller where the replica is.
+// reportDirectory sends the replica's current directory to the controller.
 func (m *Manager) reportPlace(p *Partition) {
 	for id, path := range m.o.Directories {
 		if path == p.directory() && m.o.DirectoryAssigned != nil {
@@ -210,7 +209,7 @@ func (m *Manager) reportPlace(p *Partition) {
 	}
 }
 
-// run copies until the copy has taken the partition's place, or says why it never will.
+// run replicates until the future replica is promoted, or returns the error that ended the move.
 func (mv *move) run(ctx context.Context) error {
 	mv.p.log().PauseCleaning(true)
 	defer func() { mv.p.log().PauseCleaning(false) }()
@@ -223,7 +222,7 @@ func (mv *move) run(ctx context.Context) error {
 		}
 		copied, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
 		if !ok {
-			return errors.New("the copy is gone")
+			return errors.New("future replica no longer exists")
 		}
 		step, err := mv.round(ctx, copied)
 		switch {
@@ -231,17 +230,17 @@ func (mv *move) run(ctx context.Context) error {
 			return nil
 		case ctx.Err() != nil:
 		case step == core.FollowFail:
-			mv.tell("copy failed", err)
+			mv.tell("replication failed", err)
 			return err
 		case err != nil:
-			mv.tell("copying pauses", err)
+			mv.tell("replication failed; retrying", err)
 			pause = backoff.Next(pause, firstBackoff, mv.m.o.FetchBackoff)
 		default:
 			pause, mv.trouble = 0, ""
 		}
 		mv.sleep(ctx, pause)
 	}
-	<-ctx.Done() // whoever has stopped the partition says what becomes of the copy
+	<-ctx.Done() // the code that stopped the partition also cancels the move
 	return context.Cause(ctx)
 }
 
@@ -263,10 +262,10 @@ func (mv *move) tell(what string, err error) {
 		return
 	}
 	mv.trouble = reason
-	mv.m.o.Logger.Warn("move to another log directory: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest, "cause", reason)
+	mv.m.o.Logger.Warn("log directory move: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest, "cause", reason)
 }
 
-// query is what the copy asks now.
+// query returns the future replica's next fetch, with its offsets and epochs.
 func (mv *move) query(copied *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
 	v := copied.View()
 	defer v.Release()
@@ -278,9 +277,9 @@ func (mv *move) query(copied *log.Log) (q FollowQuery, pos core.Positions, epoch
 	return q, positionsOf(v), v.Epochs
 }
 
-// round copies what there is, or waits a while for more, as a follower does, and looks whether the move can end.
+// round promotes the future replica if it is ready, and otherwise performs one fetch.
 func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, error) {
-	// Moves take turns round by round: DeleteRecords waits for every copy, also the last in a long line.
+	// Hold a slot for one round only, so that all moves progress: DeleteRecords waits for every future replica.
 	select {
 	case mv.m.moves.slots <- struct{}{}:
 		defer func() { <-mv.m.moves.slots }()
@@ -307,7 +306,7 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 		return mv.take(copied, q, a)
 	case core.FollowTruncate:
 		cut := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
-		return mv.failure(copied.TruncateTo(cut.To, "the log that is copied was cut"))
+		return mv.failure(copied.TruncateTo(cut.To, "diverged from the current replica"))
 	case core.FollowRange:
 		latest, earliest, err := askRange(ctx, mv.source, q)
 		if err != nil {
@@ -315,9 +314,9 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 		}
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
-			return mv.failure(copied.TruncateTo(to, "the log that is copied ends earlier"))
+			return mv.failure(copied.TruncateTo(to, "beyond the current replica's log end offset"))
 		case core.RangeStartOver:
-			return mv.failure(copied.TruncateFullyAndStartAt(to, "the log that is copied begins later"))
+			return mv.failure(copied.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
 		case core.RangeUnknown:
 			return core.FollowBackoff, errRangeUnknown
 		}
@@ -325,13 +324,13 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 	case core.FollowIgnore:
 		return step, nil
 	default:
-		return core.FollowBackoff, a.Err // until the role that it asks by is known, or for good with the partition
+		return core.FollowBackoff, a.Err // retry until the role settles or the partition stops
 	}
 }
 
-// take appends what came, then takes over high watermark and log start.
+// appendFetched appends fetched records, then updates the high watermark and log start offset.
 func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
-	defer mv.p.wait.all() // DeleteRecords waits for the copy too
+	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
 	if len(a.Records) > 0 {
 		mv.m.moveRate.took(len(a.Records), mv.m.now())
 		if err := appendCopied(copied, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch, a.LogStart); err != nil {
@@ -341,7 +340,7 @@ func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (core.FollowSt
 	return mv.failure(mv.bounds(copied, a.HighWatermark, a.LogStart))
 }
 
-// bounds takes over the high watermark and the log start.
+// updateBounds updates the future replica's high watermark and log start offset.
 func (mv *move) bounds(copied *log.Log, hw, start int64) error {
 	v := copied.View()
 	pos := positionsOf(v)
@@ -349,17 +348,17 @@ func (mv *move) bounds(copied *log.Log, hw, start int64) error {
 	copied.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
 	if pos.HighWatermark = core.FollowerHighWatermark(hw, pos); start > pos.LogStart {
 		if start > pos.End {
-			// Everything that was copied so far is gone there.
-			return copied.TruncateFullyAndStartAt(start, "the log that is copied begins later")
+			// The source has deleted everything replicated so far.
+			return copied.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
 		}
 		if next, ok := core.FollowerLogStart(start, pos); ok {
-			return copied.AdvanceLogStart(next, "the log that is copied")
+			return copied.AdvanceLogStart(next, "the current replica's log start offset")
 		}
 	}
 	return nil
 }
 
-// failure is what an error, if it is one, of the copy means for the move. No lock is held.
+// failure maps a future replica's error, which may be nil, to the next step. The caller must hold no locks.
 func (mv *move) failure(err error) (core.FollowStep, error) {
 	var storage *log.StorageError
 	switch {
@@ -367,13 +366,13 @@ func (mv *move) failure(err error) (core.FollowStep, error) {
 		return core.FollowAppend, nil
 	case errors.As(err, &storage) && storage.Offline:
 		mv.m.DirectoryOffline(storage.Dir, storage)
-	case log.IsFull(err) && !errors.Is(err, errPromote): // a promotion that fails takes the copy with it
+	case log.IsFull(err) && !errors.Is(err, errPromote): // a failed promotion discards the future replica
 		return core.FollowBackoff, err
 	}
 	return core.FollowFail, err
 }
 
-// accepted says whether the controller has taken note that the replica will be in dest; it is told, once.
+// accepted reports whether the controller has assigned the replica to dest. The first call requests the assignment.
 func (mv *move) accepted() bool {
 	if mv.destID == (kafka.UUID{}) || mv.m.o.DirectoryAssigned == nil {
 		return true
@@ -391,13 +390,13 @@ func (mv *move) accepted() bool {
 	return false
 }
 
-// lastBytes is how much may be copied while nothing is appended to the partition.
+// lastBytes limits the bytes replicated during promotion, while appends are blocked.
 const lastBytes = 4 << 20
 
-// promote puts the copy in the partition's place. Appends, changes of role and of the high watermark wait meanwhile. It is
-// false when there is too much left to copy.
+// promote replaces the current log with the future replica, blocking appends, role changes and high watermark updates
+// meanwhile. It returns false if the future replica is too far behind or has diverged.
 func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
-	// Nothing of the copy was synced so far, and nobody is to wait for that.
+	// Do the large first fsync before taking the locks.
 	if err := copied.Flush(); err != nil {
 		return false, err
 	}
@@ -415,10 +414,11 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	old := p.log()
 	v := old.View()
 	defer v.Release()
-	// Before anything is appended: behind a batch of the log's latest epoch, records that were cut there would not show.
+	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
+	// truncated.
 	if q, _, _ := mv.query(copied); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
 		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch || end < q.FetchOffset {
-			return false, nil // the next fetch finds where they part
+			return false, nil // the next fetch detects the divergence
 		}
 	}
 	for left := lastBytes; ; {
@@ -451,7 +451,7 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset && agree(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
 	w.Release()
 	if !same {
-		return false, nil // the next fetch finds where they part
+		return false, nil // the next fetch detects the divergence
 	}
 	if err := copied.AdoptEpochs(v.Epochs); err != nil {
 		return false, err
@@ -464,16 +464,16 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", errPromote, err)
 	}
-	p.advanceLocked(p.m.now()) // what waited for a flush is durable in the copy
+	p.advanceLocked(p.m.now()) // records that awaited a flush are now durable
 	role := p.role.Load()
-	p.m.o.Logger.Info("replica has moved to another log directory", "topic", p.topic, "partition", p.id, "from", from, "to", mv.dest,
+	p.m.o.Logger.Info("log directory move completed", "topic", p.topic, "partition", p.id, "from", from, "to", mv.dest,
 		"leaderEpoch", role.LeaderEpoch, "logStart", v.LogStartOffset, "highWatermark", v.HighWatermark, "endOffset", v.EndOffset)
 	return true, nil
 }
 
-var errPromote = errors.New("the copy did not take the log's place")
+var errPromote = errors.New("failed to promote future replica")
 
-// agree says whether a copy's epochs are those of the log from start to end, save reigns without records.
+// epochsMatch reports whether a future replica's epochs match the log's in [start, end), ignoring empty epochs.
 func agree(copied, log epoch.Cache, start, end int64) bool {
 	if start == end || mutantSwapUnchecked {
 		return true
@@ -484,7 +484,7 @@ func agree(copied, log epoch.Cache, start, end int64) bool {
 			continue
 		}
 		at := slices.IndexFunc(entries, func(o epoch.Entry) bool { return o.Epoch == e.Epoch })
-		// Compaction may have taken the first records of a reign from what was copied.
+		// The epoch may start later in the future replica if compaction removed its first records.
 		if at < 0 || entries[at].StartOffset > e.StartOffset {
 			return false
 		}

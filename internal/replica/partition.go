@@ -20,21 +20,21 @@ type Partition struct {
 	topicID kafka.UUID
 	m       *Manager
 	traffic *topicTraffic
-	// held is the log. It is replaced when the partition has moved to another log directory, with roleMu and mu held; the
-	// old one can be read a while longer.
+	// current is the active log. Promoting a future replica replaces it under roleMu and mu; the old log stays readable
+	// for a while.
 	held atomic.Pointer[log.Log]
-	// leaderThrottled and followerThrottled say that replication quotas apply to this broker's replica.
+	// leaderThrottled and followerThrottled are set if the replication quotas apply to this replica.
 	leaderThrottled, followerThrottled atomic.Bool
 
-	// roleMu is held shared by an append and exclusively by a change of role: so a change of role waits for the append
-	// in flight, and no append of an old reign comes after it.
+	// roleMu is read-locked by appends and write-locked by role changes, so no append of an old leader epoch can follow
+	// a role change.
 	roleMu sync.RWMutex
 	// mu guards state, and orders high watermark updates.
 	mu    sync.Mutex
 	state *core.State
 
-	role atomic.Pointer[core.Role] // state's, for readers
-	gone atomic.Pointer[error]     // why the partition cannot be used any more
+	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
+	gone atomic.Pointer[error]     // see Err
 	wait watchList
 }
 
@@ -46,22 +46,22 @@ func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log
 	return p
 }
 
-// log is the log that serves.
+// log returns the active log.
 func (p *Partition) log() *log.Log { return p.held.Load() }
 
-// Topic, ID and TopicID say which partition this is.
+// Topic returns the topic name.
 func (p *Partition) Topic() string { return p.topic }
 
-// ID is the partition's number.
+// ID returns the partition index.
 func (p *Partition) ID() int32 { return p.id }
 
-// TopicID is the id of the topic incarnation whose records the log holds.
+// TopicID returns the ID of the topic that the log belongs to.
 func (p *Partition) TopicID() kafka.UUID { return p.topicID }
 
-// Role is the present role, an immutable value.
+// Role returns the current role, which is immutable.
 func (p *Partition) Role() *core.Role { return p.role.Load() }
 
-// Err is why the partition can no longer be used (deleted, reassigned, directory offline, log corrupt), or nil.
+// Err returns why the partition is unusable (deleted, reassigned, directory offline, log corrupt), or nil.
 func (p *Partition) Err() error {
 	if e := p.gone.Load(); e != nil {
 		return *e
@@ -69,15 +69,15 @@ func (p *Partition) Err() error {
 	return nil
 }
 
-// Positions are the log's offsets now.
+// Positions returns the log's current offsets.
 func (p *Partition) Positions() core.Positions {
 	v := p.log().View()
 	defer v.Release()
 	return positionsOf(v)
 }
 
-// HighWatermarkAsLeader is the high watermark if this broker has led without a break since leaderEpoch, else NoOffset: a
-// follower's may have passed other records than those that were appended then.
+// HighWatermarkAsLeader returns the high watermark if this broker has led continuously since leaderEpoch. Otherwise it
+// returns core.NoOffset, because that epoch's records may have been replaced.
 func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
 	role, v := p.roleAndView()
 	defer v.Release()
@@ -87,8 +87,8 @@ func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
 	return v.HighWatermark
 }
 
-// roleAndView are the role and the log of one moment: a log that was cut, or has grown, under a later role is never
-// shown under an earlier one. The caller releases the view.
+// roleAndView returns a consistent role and log view: the view has no appends or truncations from a later role. The
+// caller releases the view.
 func (p *Partition) roleAndView() (*core.Role, *log.View) {
 	for {
 		role, l := p.role.Load(), p.log()
@@ -107,7 +107,7 @@ func positionsOf(v *log.View) core.Positions {
 	}
 }
 
-// usable checks that the partition is still here, and that it is the topic incarnation that is meant (zero: whichever).
+// usable checks that the partition is online and that topicID, if nonzero, matches.
 func (p *Partition) usable(topicID kafka.UUID) error {
 	if err := p.Err(); err != nil {
 		return err
@@ -118,8 +118,7 @@ func (p *Partition) usable(topicID kafka.UUID) error {
 	return nil
 }
 
-// stop ends the partition's use with err, the first of which stays, and wakes all who wait. An append in flight is
-// waited for.
+// stop waits for in-flight appends, marks the partition unusable and wakes all waiters. The first error is kept.
 func (p *Partition) stop(err error) {
 	p.roleMu.Lock()
 	p.gone.CompareAndSwap(nil, &err)
@@ -127,7 +126,7 @@ func (p *Partition) stop(err error) {
 	p.wait.all()
 }
 
-// lead takes over leadership as l says, or a changed ISR of the reign in force. changed is false when l is stale.
+// lead becomes leader, or updates the ISR within the current leader epoch. changed is false if l is stale.
 func (p *Partition) lead(l core.LeaderAndISR, now time.Time) (was, is *core.Role, changed bool, err error) {
 	p.roleMu.Lock()
 	p.mu.Lock()
@@ -156,7 +155,7 @@ func (p *Partition) lead(l core.LeaderAndISR, now time.Time) (was, is *core.Role
 	return was, is, ok, nil
 }
 
-// follow becomes a follower as l says. start is for the fetcher.
+// follow becomes a follower of l.Leader. start specifies where fetching begins.
 func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.FollowerStart, changed bool, err error) {
 	p.roleMu.Lock()
 	p.mu.Lock()
@@ -168,8 +167,8 @@ func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.
 	is = p.state.Role()
 	p.mu.Unlock()
 	if start.Truncate {
-		// What lies above the high watermark cannot be compared with the leader's. Once the role is published a fetcher may
-		// append, and report, what must stay.
+		// Without epochs, records above the high watermark cannot be validated. Truncate before publishing the role,
+		// after which a fetcher may append and acknowledge new records.
 		err = p.log().TruncateTo(start.FetchOffset, "no leader epoch is known")
 	}
 	p.role.Store(is)
@@ -180,8 +179,8 @@ func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.
 	return was, is, start, changed, err
 }
 
-// advanceLocked moves the high watermark as far as the replicas allow, this one with what flush.messages lets it
-// acknowledge: consumers see a record after its flush, followers may fetch it before. mu is held.
+// advanceLocked advances the high watermark if possible. The leader counts with its AckEnd, so under flush.messages
+// consumers see a record only after its flush, while followers may fetch it earlier. The caller holds mu.
 func (p *Partition) advanceLocked(now time.Time) (moved bool) {
 	v := p.log().View()
 	hw, end := v.HighWatermark, v.AckEnd
@@ -193,17 +192,17 @@ func (p *Partition) advanceLocked(now time.Time) (moved bool) {
 	return ok
 }
 
-// moved wakes those who wait for what has just been reached.
+// wakeWaiters wakes the waiters whose offset has been reached.
 func (p *Partition) moved() {
 	if !p.wait.empty() {
 		p.wait.passed(p.Positions())
 	}
 }
 
-// flushed hears from the log that a flush which appends had left to it is done, or has failed.
+// flushed is called by the log when a deferred flush completes or fails.
 func (p *Partition) flushed(err error) {
 	if err != nil {
-		_ = p.failedIO(err) // whoever waits asks the partition
+		_ = p.failedIO(err) // waiters get the error from p.Err
 		p.wait.all()
 		return
 	}
@@ -215,7 +214,7 @@ func (p *Partition) flushed(err error) {
 	p.moved()
 }
 
-// setMinISR takes over a changed min.insync.replicas.
+// setMinISR applies a new min.insync.replicas.
 func (p *Partition) setMinISR(n int) {
 	p.mu.Lock()
 	p.state.SetMinISR(n)
@@ -226,16 +225,15 @@ func (p *Partition) setMinISR(n int) {
 	}
 }
 
-// raiseMinISR is setMinISR if n is more than the minimum in force.
+// raiseMinISR applies a new min.insync.replicas only if it is higher.
 func (p *Partition) raiseMinISR(n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.state.RaiseMinISR(n)
 }
 
-// append writes one batch as the leader. all: the rule of acks=all applies. leaderEpoch, unless -1, must be the one in
-// force. The role cannot change before the batch is written and published. A batch that is written by a leader without
-// other replicas is acknowledged with that.
+// append writes one batch as leader, holding off role changes until it is published. If all is set, min.insync.replicas
+// is enforced. leaderEpoch must be current or -1. With a single replica, the append also commits the batch.
 func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.AppendOptions) (info log.AppendInfo, role *core.Role, err error) {
 	p.roleMu.RLock()
 	role = p.role.Load()
@@ -266,8 +264,8 @@ func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.Ap
 	return info, role, nil
 }
 
-// failedIO looks whether err means that the log cannot go on, and stops the partition if so. A refused write that was
-// taken back leaves it usable. It returns err, or what ended the partition when that is why the log was closed.
+// failedIO stops the partition or its directory if err is fatal to the log; a rolled-back write is not. It returns err,
+// replacing log.ErrClosed with the error that stopped the partition.
 func (p *Partition) failedIO(err error) error {
 	var storage *log.StorageError
 	var corrupt *log.CorruptError
@@ -286,13 +284,13 @@ func (p *Partition) failedIO(err error) error {
 	return err
 }
 
-// acked says whether a batch that was appended in epoch and ends below required is acknowledged by all in-sync replicas.
+// acked reports whether the ISR has replicated a batch that was appended in epoch and ends below required.
 func (p *Partition) acked(required int64, epoch int32) (done bool, err error) {
 	if err := p.Err(); err != nil {
 		return true, err
 	}
-	// Role and high watermark are looked at together: a follower's high watermark, which may pass other records at these
-	// offsets, is never taken for that of the reign before.
+	// Read the role and high watermark under one lock: after a change to follower, the high watermark may cover
+	// different records at these offsets.
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	role := p.state.Role()
@@ -304,7 +302,7 @@ func (p *Partition) acked(required int64, epoch int32) (done bool, err error) {
 	return p.state.AckedAll(required, v.HighWatermark)
 }
 
-// flushedTo says whether what was appended below required in epoch is as durable as flush.messages asks for.
+// flushedTo reports whether the records appended in epoch below required are as durable as flush.messages requires.
 func (p *Partition) flushedTo(required int64, epoch int32) (done bool, err error) {
 	if err := p.Err(); err != nil {
 		return true, err
@@ -312,12 +310,13 @@ func (p *Partition) flushedTo(required int64, epoch int32) (done bool, err error
 	role, v := p.roleAndView()
 	defer v.Release()
 	if v.EndOffset < required && (role.Kind != core.RoleLeader || epoch < role.LeadingSince) {
-		return true, role.NotLeader() // another leader's word has cut it off
+		return true, role.NotLeader() // truncated after a leader change
 	}
 	return v.AckEnd >= required, nil
 }
 
-// followerFetched records a follower's fetch, made under role, and moves what it allows to move.
+// followerFetched records a follower fetch served under role, then expands the ISR and advances the high watermark if
+// possible.
 func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error {
 	p.mu.Lock()
 	now := p.state.Role()
@@ -342,7 +341,7 @@ func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error
 	return nil
 }
 
-// shrinkISR takes laggards out of the in-sync set.
+// shrinkISR proposes removing lagging followers from the ISR.
 func (p *Partition) shrinkISR(now time.Time) {
 	if p.Err() != nil || len(p.role.Load().ISR) < 2 {
 		return
@@ -358,7 +357,7 @@ func (p *Partition) shrinkISR(now time.Time) {
 	}
 }
 
-// alterPartitionDone takes the controller's answer to an ISR change.
+// alterPartitionDone applies an AlterPartition response.
 func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR) (was, is *core.Role, reaction core.AlterReaction) {
 	p.roleMu.Lock()
 	p.mu.Lock()
@@ -375,11 +374,12 @@ func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.Al
 	return was, is, reaction
 }
 
-// AppendCoordinator appends a batch of an internal topic by the rules of acks=all. leaderEpoch is the epoch in which
-// the caller became coordinator: if it is no longer the one in force nothing is written, and the error is a
-// *FencedLeaderEpochError, *UnknownLeaderEpochError or *NotLeaderOrFollowerError. Nor is anything written when the log
-// does not end at expectedEnd (unless that is -1): *log.UnexpectedOffsetError. The batch counts when the high watermark
-// has passed last (HighWatermarkAsLeader).
+// AppendCoordinator appends a batch to an internal topic with acks=all checks. The batch is committed once
+// HighWatermarkAsLeader exceeds last.
+//
+// Nothing is written if leaderEpoch, the coordinator's epoch, is not current (*core.FencedLeaderEpochError,
+// *core.UnknownLeaderEpochError or *core.NotLeaderOrFollowerError), or if expectedEnd is neither -1 nor the log end
+// offset (*log.UnexpectedOffsetError).
 func (p *Partition) AppendCoordinator(records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend) (base, last int64, err error) {
 	o := log.AppendOptions{Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd, Guard: c.Guard, TxnV2: c.TxnV2}
 	info, _, err := p.append(records, true, leaderEpoch, o)
@@ -389,7 +389,7 @@ func (p *Partition) AppendCoordinator(records []byte, leaderEpoch int32, expecte
 	return info.BaseOffset, info.LastOffset, nil
 }
 
-// CoordinatorAppend is what goes with a coordinator's batch of a transaction, as in log.AppendOptions.
+// CoordinatorAppend holds the options for a coordinator's transactional batch; see log.AppendOptions.
 type CoordinatorAppend struct {
 	Guard TxnGuard
 	TxnV2 bool
@@ -398,7 +398,7 @@ type CoordinatorAppend struct {
 // TxnGuard is log.TxnGuard, for the coordinator.
 type TxnGuard = log.TxnGuard
 
-// GuardTxnOffsets is log.Log's, of the leader.
+// GuardTxnOffsets checks leadership and calls [log.Log.GuardTxnOffsets].
 func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
 	if err := p.Role().Check(core.NoEpoch, false, true); err != nil {
 		return TxnGuard{}, err
@@ -406,7 +406,7 @@ func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bo
 	return p.log().GuardTxnOffsets(producerID, producerEpoch, v2)
 }
 
-// MaxBatchBytes is the largest batch that the topic takes.
+// MaxBatchBytes returns the topic's max.message.bytes.
 func (p *Partition) MaxBatchBytes() int { return int(p.log().Config().MaxMessageBytes) }
 
 // WatchHighWatermark calls fn with the high watermark after each change of the partition, until cancel. fn is called
@@ -418,9 +418,9 @@ func (p *Partition) WatchHighWatermark(fn func(hw int64)) (cancel func()) {
 	return w.remove
 }
 
-// ReadLog reads whole raw batches, the first of which holds offset, up to the log end, committed or not. It fills buf,
-// grown if not even one batch fits, and returns the part that was read; nothing at the log end. Errors:
-// *log.OffsetOutOfRangeError below the log start or above the end, what Err says, and failed reads.
+// ReadLog reads complete batches, committed or not, starting with the one that contains offset. It fills buf, growing
+// it if the first batch does not fit. The result is empty at the log end. It fails with *log.OffsetOutOfRangeError, the
+// partition's Err, or a read error.
 func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
 	if err := p.Err(); err != nil {
 		return nil, err
@@ -444,5 +444,5 @@ func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
 	return buf[:whole], nil
 }
 
-// directory is the log directory the partition lies in.
+// directory returns the partition's log directory.
 func (p *Partition) directory() string { return filepath.Dir(p.log().Dir()) }

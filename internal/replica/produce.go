@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// ProducePartition is what a Produce request holds for one partition: one record batch.
+// ProducePartition is one partition's record batch in a Produce request.
 type ProducePartition struct {
 	Topic     string
 	TopicID   kafka.UUID // zero: the topic is named only by Topic
@@ -21,17 +21,17 @@ type ProducePartition struct {
 	// Records may be changed in place (base offset, leader epoch); it is not used once Produce has returned.
 	Records []byte
 
-	// What AdmitTransaction found out.
+	// Set by AdmitTransaction.
 	guard   log.TxnGuard
 	refused error
 }
 
-// ProduceRequest asks to append batches, in the order given.
+// ProduceRequest lists the batches to append, in order.
 type ProduceRequest struct {
-	// Acks: 0 is done when the leader has written, 1 when it has flushed, too, if flush.messages says so, -1 when the in-sync
-	// replicas have.
+	// Acks selects when a batch completes: 0 after the leader's write, 1 after any flush that flush.messages requires,
+	// -1 after replication to the ISR.
 	Acks int16
-	// Timeout is how long to wait for them.
+	// Timeout limits the wait for replication.
 	Timeout time.Duration
 	Origin  log.AppendOrigin
 	Version int16
@@ -40,8 +40,8 @@ type ProduceRequest struct {
 	Partitions         []ProducePartition
 }
 
-// ProduceResult is what became of one partition's batch. The offsets and the time are -1 beside an error, save that
-// LogStartOffset is known when the record was written but not acknowledged.
+// ProduceResult is the result for one partition. On error the offsets and time are -1, except that LogStartOffset is
+// set if the batch was written.
 type ProduceResult struct {
 	Topic          string
 	TopicID        kafka.UUID
@@ -51,11 +51,11 @@ type ProduceResult struct {
 	LogAppendTime  int64
 	LogStartOffset int64
 	Err            error
-	// Refused: Err is what AdmitTransaction found, and the log was not looked into.
+	// Rejected reports that Err came from AdmitTransaction and no append was attempted.
 	Refused bool
 }
 
-// DelayedProduce is a Produce under way: everything that could be written is, and acknowledgements may be outstanding.
+// DelayedProduce is a Produce whose appends are done but whose acknowledgements may be pending.
 type DelayedProduce struct {
 	done     chan struct{}
 	results  []ProduceResult
@@ -71,7 +71,7 @@ type DelayedProduce struct {
 // pendingAck is one partition's batch that the high watermark has not passed, or, with acks=1, that is not flushed.
 type pendingAck struct {
 	all      bool        // acks=-1
-	overdue  atomic.Bool // its time has run out, and it is not flushed yet: as if the flush were a part of the append
+	overdue  atomic.Bool // timed out, but still waiting for the local flush
 	d        *DelayedProduce
 	p        *Partition
 	result   *ProduceResult
@@ -84,16 +84,16 @@ type pendingAck struct {
 // closedChan is the Done of every Produce that had nothing to wait for.
 var closedChan = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
 
-// Done is closed when every partition's result stands.
+// Done returns a channel that is closed when all results are final.
 func (d *DelayedProduce) Done() <-chan struct{} { return d.done }
 
-// Results are in the order of the request. They stand once Done is closed, and must not be read before.
+// Results returns the results in request order. Call it only after Done is closed.
 func (d *DelayedProduce) Results() []ProduceResult { return d.results }
 
-// Throttle is how long the producer should wait before its next request: a disk that it writes to is nearly full.
+// Throttle returns the delay to impose on the producer because a disk is nearly full.
 func (d *DelayedProduce) Throttle() time.Duration { return d.throttle }
 
-// Produce appends the batches in order and returns at once. Batches of different partitions stand or fall alone.
+// Produce appends the batches in order, without waiting for acknowledgements. Partitions succeed or fail independently.
 func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	d := &DelayedProduce{done: closedChan, m: m, results: make([]ProduceResult, len(req.Partitions))}
 	o := log.AppendOptions{Origin: req.Origin, RequestVersion: req.Version, TxnVerified: req.TxnVerified, TxnV2: req.TxnV2}
@@ -119,8 +119,8 @@ func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 	return d
 }
 
-// syncEpochs does for all of a request's partitions at once what their appends would do one after another: leaderships
-// come by thousands when a broker dies.
+// syncEpochs persists the partitions' new leader epochs in parallel. Otherwise each append would fsync in turn, and a
+// failover can bring thousands of new epochs.
 func (m *Manager) syncEpochs(partitions []ProducePartition) {
 	sideBySide(partitions, func(in ProducePartition) {
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
@@ -131,7 +131,7 @@ func (m *Manager) syncEpochs(partitions []ProducePartition) {
 		err = p.log().SyncEpochs()
 		p.roleMu.RUnlock()
 		if err != nil {
-			_ = p.failedIO(err) // the append meets it again, and answers with it
+			_ = p.failedIO(err) // the append hits and returns the same error
 		}
 	})
 }
@@ -172,7 +172,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 	return p, info
 }
 
-// reached says whether what the batch waits for has come, or cannot come any more.
+// reached reports whether the batch is acknowledged or has failed.
 func (a *pendingAck) reached() (done bool, err error) {
 	if a.all {
 		return a.p.acked(a.required, a.epoch)
@@ -180,8 +180,7 @@ func (a *pendingAck) reached() (done bool, err error) {
 	return a.p.flushedTo(a.required, a.epoch)
 }
 
-// park registers the outstanding acknowledgements and looks at each once more: one that came in between would be
-// missed otherwise.
+// park watches the pending batches, then rechecks each so that a concurrent acknowledgement is not missed.
 func (d *DelayedProduce) park(timeout time.Duration) {
 	d.open = len(d.pending)
 	d.done = make(chan struct{})
@@ -207,7 +206,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case d.open == 0 || !d.pending[0].all: // all of a request wait for the same
+	case d.open == 0 || !d.pending[0].all: // acks is the same for the whole request
 	case timeout > 0:
 		d.timer = time.AfterFunc(timeout, d.expire)
 	default:
@@ -215,7 +214,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 	}
 }
 
-// settle ends the wait of one partition: nothing changes about a batch that was acknowledged.
+// settle records err in the result, unless it is nil.
 func (r *ProduceResult) settle(err error) {
 	if err != nil {
 		r.Err = err
@@ -223,7 +222,7 @@ func (r *ProduceResult) settle(err error) {
 	}
 }
 
-// wake looks whether the batch is acknowledged now.
+// wake completes the batch if it is acknowledged, failed, or overdue and flushed.
 func (a *pendingAck) wake() {
 	done, err := a.reached()
 	if !done {
@@ -242,7 +241,7 @@ func (a *pendingAck) wake() {
 	a.finish(err)
 }
 
-// finish settles the batch unless it is settled, and ends the whole when it was the last. d.mu is held.
+// finish completes the batch once, and the request if no batches remain. The caller holds d.mu.
 func (a *pendingAck) finish(err error) {
 	if a.settled {
 		return
@@ -259,14 +258,15 @@ func (a *pendingAck) finish(err error) {
 	}
 }
 
-// expire ends what is still outstanding when the time has run out.
+// expire times out the pending batches.
 func (d *DelayedProduce) expire() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.expireLocked(d.m.events.produceTimedOut)
 }
 
-// expireLocked does so. What is not even flushed is waited for: the time that it takes is not the replicas'. mu is held.
+// expireLocked times out the pending batches. Unflushed batches first wait for their flush, because the timeout covers
+// only replication. The caller holds mu.
 func (d *DelayedProduce) expireLocked(count func()) {
 	for _, a := range d.pending {
 		if a.settled {

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// waiter is somebody who waits for partitions to get somewhere. wake is called without any lock held, on the goroutine
-// that made the change, possibly concurrently and more often than needed; it must not block.
+// waiter is a delayed operation. wake is called with no locks held, on the goroutine that changed the partition. Calls
+// may be concurrent or spurious, and must not block.
 type waiter interface{ wake() }
 
 // boundKind names the position of a log that a waiter waits for.
@@ -36,8 +36,8 @@ func (k boundKind) of(pos core.Positions) int64 {
 	}
 }
 
-// watch is one waiter's interest in one partition: it is woken each time the partition changes while its bound is
-// above offset.
+// watch registers a waiter with a partition. It fires on each change while the position selected by kind exceeds
+// offset.
 type watch struct {
 	kind   boundKind
 	offset int64
@@ -46,7 +46,7 @@ type watch struct {
 	at     int // index in the list, -1 when not in it
 }
 
-// watchList holds the watches of one partition. The common case, nobody waiting, costs one atomic load.
+// watchList holds the watches of one partition. Checking an empty list costs one atomic load.
 type watchList struct {
 	count   atomic.Int32
 	mu      sync.Mutex
@@ -61,7 +61,7 @@ func (l *watchList) add(w *watch) {
 	l.mu.Unlock()
 }
 
-// remove ends the watch; once more does nothing.
+// remove unregisters the watch. It is idempotent.
 func (w *watch) remove() {
 	l := w.list
 	if l == nil {
@@ -83,7 +83,7 @@ func (w *watch) remove() {
 
 func (l *watchList) empty() bool { return l.count.Load() == 0 }
 
-// passed wakes those whose bound lies above what they wait for.
+// passed wakes the watches whose offset pos has passed.
 func (l *watchList) passed(pos core.Positions) {
 	l.wake(func(w *watch) bool {
 		due := w.kind == boundAny || w.kind.of(pos) > w.offset
@@ -96,7 +96,7 @@ func (l *watchList) passed(pos core.Positions) {
 	})
 }
 
-// all wakes everyone: role, truncation, deletion.
+// all wakes every waiter, for example after a role change, truncation or deletion.
 func (l *watchList) all() { l.wake(func(*watch) bool { return true }) }
 
 func (l *watchList) wake(due func(*watch) bool) {
@@ -117,8 +117,7 @@ func (l *watchList) wake(due func(*watch) bool) {
 	}
 }
 
-// purgatory bounds how many requests wait at once in all. A request that finds it full is answered as if its time
-// had run out.
+// purgatory limits the number of delayed requests. When it is full, requests time out immediately.
 type purgatory struct {
 	limit   int64
 	waiting atomic.Int64
@@ -134,7 +133,7 @@ func (p *purgatory) enter() bool {
 
 func (p *purgatory) leave() { p.waiting.Add(-1) }
 
-// signal is a waiter that a goroutine waits on: wakes that come while it is busy are merged into one.
+// signal is a channel-based waiter that coalesces wakeups.
 type signal chan struct{}
 
 func newSignal() signal { return make(signal, 1) }
@@ -146,10 +145,10 @@ func (s signal) wake() {
 	}
 }
 
-// callback is a waiter that calls.
+// callback adapts a function to waiter.
 type callback func()
 
 func (c callback) wake() { c() }
 
-// until is how long from now to deadline, never negative.
+// until returns the time left before deadline, or zero.
 func until(now, deadline time.Time) time.Duration { return max(0, deadline.Sub(now)) }

@@ -8,31 +8,31 @@ import (
 	"github.com/stelelog/stele/internal/quota"
 )
 
-// Rates bound replication, in bytes per second; math.MaxInt64: not bounded.
+// Rates holds the replication quotas in bytes per second (KIP-73). math.MaxInt64 means unlimited.
 type Rates struct {
-	// Leader bounds what followers out of sync are given of throttled partitions (leader.replication.throttled.rate).
+	// Leader limits throttled partitions' traffic to out-of-sync followers (leader.replication.throttled.rate).
 	Leader int64
-	// Follower bounds what is fetched of throttled partitions that are behind (follower.replication.throttled.rate).
+	// Follower limits fetches of throttled partitions that lag (follower.replication.throttled.rate).
 	Follower int64
-	// Moves bounds what is copied between log directories (replica.alter.log.dirs.io.max.bytes.per.second).
+	// Moves limits traffic between log directories (replica.alter.log.dirs.io.max.bytes.per.second).
 	Moves int64
 }
 
-// NoRates bounds nothing.
+// NoRates disables all replication quotas.
 var NoRates = Rates{Leader: math.MaxInt64, Follower: math.MaxInt64, Moves: math.MaxInt64}
 
-// Throttled says of which partitions of a topic this broker's replica is throttled, as leader or as follower
-// (leader.replication.throttled.replicas, follower.replication.throttled.replicas).
+// Throttled is the set of a topic's partitions that are throttled on this broker (leader.replication.throttled.replicas
+// or follower.replication.throttled.replicas).
 type Throttled struct {
 	All        bool
 	Partitions map[int32]bool
 }
 
-// Holds says whether the replica of a partition is among them.
+// Contains reports whether the partition is throttled.
 func (t Throttled) Holds(partition int32) bool { return t.All || t.Partitions[partition] }
 
-// byteRate lets so many bytes pass in a second: what passes beyond is a debt that has to be waited for. Nothing is saved up
-// beyond one second. The zero value bounds nothing; all methods may be called concurrently.
+// byteRate is a token bucket with a one-second burst that can go into debt. The zero value is unlimited. It is safe for
+// concurrent use.
 type byteRate struct {
 	mu      sync.Mutex
 	bounded bool
@@ -54,11 +54,11 @@ func (r *byteRate) set(perSecond int64, now time.Time) {
 
 func (r *byteRate) refill(now time.Time) { r.bucket.Refill(now, r.rate, r.rate) }
 
-// debtSeconds bounds a debt, as the window of Kafka's quotas does. Replicas in sync are counted and never wait: an hour in
-// which they took more than the rate must not cost a new replica the next hour.
+// debtSeconds caps the debt, like Kafka's quota window. In-sync replicas are counted but never throttled, so their
+// traffic could otherwise block a new replica indefinitely.
 const debtSeconds = 11
 
-// took counts the bytes of one whole answer: the bound on the debt would forgive most of it part by part.
+// charge counts n bytes. Pass a whole response at once: the debt cap would discard most of it if charged in parts.
 func (r *byteRate) took(n int, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -68,7 +68,7 @@ func (r *byteRate) took(n int, now time.Time) {
 	}
 }
 
-// most is how many of n bytes may be asked for at a time: what passes in a second, and at least one.
+// limit caps a fetch size n at one second of quota, and at no less than one byte.
 func (r *byteRate) most(n int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,10 +78,10 @@ func (r *byteRate) most(n int) int {
 	return n
 }
 
-// maxPause bounds a pause: the rate may be changed meanwhile.
+// maxPause caps a throttle delay so that rate changes take effect promptly.
 const maxPause = time.Second
 
-// pause is how long nothing more may pass, zero for not at all.
+// pause returns the current throttle delay, or zero.
 func (r *byteRate) pause(now time.Time) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -98,7 +98,6 @@ func (r *byteRate) pause(now time.Time) time.Duration {
 	return min(maxPause, r.bucket.Delay()+time.Millisecond)
 }
 
-// setRates takes over the configured rates.
 func (m *Manager) setRates(r Rates) {
 	now := m.now()
 	m.leaderRate.set(r.Leader, now)
@@ -106,7 +105,6 @@ func (m *Manager) setRates(r Rates) {
 	m.moveRate.set(r.Moves, now)
 }
 
-// setThrottled takes over which replicas are throttled.
 func (p *Partition) setThrottled(c TopicConfig) {
 	p.leaderThrottled.Store(c.LeaderThrottled.Holds(p.id))
 	p.followerThrottled.Store(c.FollowerThrottled.Holds(p.id))

@@ -10,12 +10,11 @@ import (
 // shortRetention is the time between two runs of retention while a disk is nearly full.
 const shortRetention = 5 * time.Second
 
-// schedule is the one goroutine that does what comes round: checkpoints, retention, deletions and flushes that are due,
-// laggards.
+// schedule runs the periodic tasks: checkpoints, retention, delayed deletions, flushes and ISR shrinking.
 func (m *Manager) schedule() {
 	defer m.stopped.Done()
-	// A start has better to do than retention and checkpoints of what was just recovered. What is due by a delay of its
-	// own (flush.ms, file.delete.delay.ms) does not wait for that.
+	// Retention and checkpoints wait for InitialDelay to keep startup fast. flush.ms and file.delete.delay.ms apply
+	// immediately.
 	rested := time.After(m.o.InitialDelay)
 	checkpoints, retention := stoppedTicker(), stoppedTicker()
 	defer checkpoints.Stop()
@@ -29,7 +28,7 @@ func (m *Manager) schedule() {
 	laggards := time.NewTicker(m.o.ReplicaLagMax / 2)
 	defer laggards.Stop()
 	m.o.Dirs.CheckDiskSpace(m.now())
-	var early time.Time // when retention last ran for want of room
+	var early time.Time // last retention run triggered by low disk space
 	for {
 		select {
 		case <-m.closing:
@@ -87,7 +86,7 @@ func (m *Manager) retain() {
 			continue
 		}
 		switch n, err := p.log().Retain(m.now()); {
-		case errors.Is(err, log.ErrClosed): // it has moved, or is gone
+		case errors.Is(err, log.ErrClosed): // moved or deleted
 		case err != nil:
 			m.report("retention", p.failedIO(err))
 		case n > 0:

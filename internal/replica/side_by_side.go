@@ -2,11 +2,11 @@ package replica
 
 import "golang.org/x/sync/errgroup"
 
-// syncsAtOnce is how many logs wait for the disk at a time. A new log costs a few syncs, and so does the first batch of a
-// leader epoch; the file system merges those that overlap.
+// syncsAtOnce limits concurrent fsyncs when creating logs or starting leader epochs. The file system merges overlapping
+// fsyncs.
 const syncsAtOnce = 32
 
-// sideBySide does something that syncs for each of the items, and waits for all of them.
+// forEachParallel calls do for each item, at most syncsAtOnce at a time, and waits for all calls.
 func sideBySide[T any](items []T, do func(T)) {
 	if len(items) == 0 {
 		return

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 )
 
-// Traffic counts what was written to partitions and read from them since the process began. Requests count once for
-// each partition in them, as Kafka's BrokerTopicMetrics do.
+// Traffic holds produce and fetch totals since startup. A request counts once per partition, as in Kafka's
+// BrokerTopicMetrics.
 type Traffic struct {
-	RecordsIn, BytesIn int64 // appended; retries that were stored before do not count again
+	RecordsIn, BytesIn int64 // appended, excluding duplicates
 	BytesRejected      int64 // of batches that were not appended
 	BytesOut           int64 // given to consumers
 	BytesOutFollowers  int64 // given to followers
@@ -26,7 +26,7 @@ type TopicTraffic struct {
 	Traffic
 }
 
-// traffic is a Traffic in the making.
+// traffic holds the atomic counters behind Traffic.
 type traffic struct {
 	recordsIn, bytesIn, bytesRejected, bytesOut, bytesOutFollowers atomic.Int64
 	produces, producesFailed, fetches, fetchesFailed               atomic.Int64
@@ -68,11 +68,11 @@ func (t *traffic) fetched(f *FetchedPartition, consumer bool) {
 // topicTraffic is the traffic of one topic, shared by its partitions here.
 type topicTraffic struct {
 	traffic
-	partitions int  // that are here
-	shown      bool // has its own place in the list
+	partitions int  // number hosted
+	shown      bool // included in per-topic metrics
 }
 
-// trafficTable holds the traffic of every topic that has a partition here, and of all together.
+// trafficTable holds the per-topic and broker-wide traffic counters.
 type trafficTable struct {
 	all traffic
 
@@ -81,7 +81,7 @@ type trafficTable struct {
 	shown  int
 }
 
-// join returns the traffic of a topic that gets one partition more.
+// join registers a partition and returns its topic's counters.
 func (t *trafficTable) join(topic string) *topicTraffic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -97,7 +97,7 @@ func (t *trafficTable) join(topic string) *topicTraffic {
 	return own
 }
 
-// leave forgets a topic with its last partition.
+// leave unregisters a partition, and removes the topic if it was the last.
 func (t *trafficTable) leave(topic string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -114,8 +114,8 @@ func (t *trafficTable) leave(topic string) {
 	}
 }
 
-// list shows at most limit topics by name. A topic takes a place when it has had traffic, the busiest first, and keeps
-// it until it is gone, so that no counter jumps.
+// list returns at most limit topics, sorted by name. Free slots go to the busiest topics, which keep them until removed
+// so that metric series stay continuous.
 func (t *trafficTable) list(limit int) []TopicTraffic {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -141,10 +141,9 @@ func (t *trafficTable) list(limit int) []TopicTraffic {
 	return shown
 }
 
-// Traffic is what went through all partitions of this broker, also those that are gone, and requests for partitions
-// that are not here.
+// Traffic returns the broker-wide totals, including removed and unknown partitions.
 func (m *Manager) Traffic() Traffic { return m.traffic.all.read() }
 
-// TopicTraffic is the traffic of the topics that are here, by name: of at most limit of them, of which each keeps its
-// place until it is gone.
+// TopicTraffic returns the totals of at most limit topics, sorted by name. Once listed, a topic stays listed while it
+// is hosted.
 func (m *Manager) TopicTraffic(limit int) []TopicTraffic { return m.traffic.list(limit) }

@@ -8,12 +8,12 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// TxnVerification is a question to the coordinator of a transaction: are these partitions part of it?
+// TxnVerification is a request to verify that partitions belong to a transaction (KIP-890).
 type TxnVerification struct {
 	TransactionalID string
 	ProducerID      int64
 	ProducerEpoch   int16
-	// Add asks the coordinator to make them part of it (transaction.version 2) instead of looking whether they are.
+	// Add makes the coordinator add the partitions instead of only verifying them (transaction.version 2).
 	Add        bool
 	Partitions []kafka.TopicPartition
 }
@@ -22,19 +22,18 @@ type TxnVerification struct {
 // transactions (KIP-890).
 const txnV2Produce = 12
 
-// AdmitTransaction asks the transaction coordinator about the transactional batches of req, which the producer sends under
-// transactionalID, and notes in req what it says: Produce then writes those that are part of the transaction, and answers
-// for the others. It waits for the coordinator, until ctx is done, and asks nobody about a batch whose transaction is open
-// in its partition already. Origin is a client's.
+// AdmitTransaction verifies the transactional batches of a client request with the coordinator and stores the outcomes
+// in req, so that Produce rejects those that failed. It skips partitions where the transaction is already open, and
+// blocks until the coordinator responds or ctx is done.
 //
-// The error is of the whole request: ErrSeveralProducers.
+// The only request-level error is core.ErrSeveralProducers.
 func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, transactionalID string) error {
 	v := TxnVerification{TransactionalID: transactionalID, Add: req.Version >= txnV2Produce}
 	var batches []record.Batch // by partition of req, nil unless transactional
 	for i := range req.Partitions {
 		batch, err := record.SplitProduce(req.Partitions[i].Records)
 		if err != nil || !batch.IsTransactional() || batch.IsControl() || !batch.HasProducerID() {
-			continue // Produce says what is wrong with it
+			continue // Produce reports invalid batches
 		}
 		if batches == nil {
 			batches = make([]record.Batch, len(req.Partitions))

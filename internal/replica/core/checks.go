@@ -6,10 +6,10 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 )
 
-// Isolation says up to where a reader may see.
+// Isolation is a consumer's isolation level.
 type Isolation int8
 
-// The isolation levels, with the numbers of the wire.
+// Isolation levels, with their protocol values.
 const (
 	ReadUncommitted Isolation = 0 // up to the high watermark
 	ReadCommitted   Isolation = 1 // up to the last stable offset
@@ -19,8 +19,8 @@ func (r *Role) NotLeader() error {
 	return &NotLeaderOrFollowerError{Topic: r.Topic, Partition: r.Partition, Current: r.Current()}
 }
 
-// CheckEpoch compares a request's leader epoch with the one in force. The caller has already mapped "absent" to
-// given=false, which differs by API: in Fetch every negative epoch is absent, elsewhere only -1 is.
+// CheckEpoch validates a request's leader epoch. given is false if the epoch is absent: any negative value in Fetch,
+// only -1 in other APIs.
 func (r *Role) CheckEpoch(requested int32, given bool) error {
 	switch {
 	case !given || requested == r.LeaderEpoch:
@@ -34,8 +34,8 @@ func (r *Role) CheckEpoch(requested int32, given bool) error {
 	}
 }
 
-// Check is the check common to every data API: first the epoch, then the role. So a follower answers a wrong
-// epoch with fenced or unknown, and only the right one with not-leader.
+// Check validates the leader epoch and then the role. A follower therefore returns NOT_LEADER_OR_FOLLOWER only if the
+// epoch check passes.
 func (r *Role) Check(requested int32, given, leaderRequired bool) error {
 	if err := r.CheckEpoch(requested, given); err != nil {
 		return err
@@ -46,7 +46,7 @@ func (r *Role) Check(requested int32, given, leaderRequired bool) error {
 	return nil
 }
 
-// FetchQuery is what decides about one partition of a Fetch.
+// FetchQuery holds the fields needed to validate one partition of a Fetch.
 type FetchQuery struct {
 	ReplicaID          int32 // >= 0 a follower, else ConsumerID, DebugConsumerID or FutureReplicaID
 	CurrentLeaderEpoch int32 // negative: absent
@@ -57,13 +57,14 @@ type FetchQuery struct {
 	MayReadFollower bool
 }
 
-// FromFollower says whether a broker that replicates this partition asks.
+// FromFollower reports whether the fetch comes from another broker.
 func (q *FetchQuery) FromFollower() bool { return q.ReplicaID >= 0 }
 
-// IsReplica says whether the fetcher copies the log, here or elsewhere.
+// IsReplica reports whether the fetch comes from a follower or a future replica.
 func (q *FetchQuery) IsReplica() bool { return q.ReplicaID >= 0 || q.ReplicaID == FutureReplicaID }
 
-// Bound is the exclusive bound of what the fetcher may read: the log end for a replica, else by isolation.
+// Bound returns the exclusive upper offset of the fetch: the log end offset for replicas, and otherwise the limit of
+// the isolation level.
 func (q *FetchQuery) Bound(pos Positions) int64 {
 	switch {
 	case q.IsReplica() || mutantReadsAboveWatermark:
@@ -75,10 +76,10 @@ func (q *FetchQuery) Bound(pos Positions) int64 {
 	}
 }
 
-// FetchDecision says what a Fetch that met no error gets.
+// FetchDecision specifies how to serve a valid Fetch.
 type FetchDecision struct {
-	// Diverging: the fetcher's history is not a prefix of this log's. DivergingEpoch is the greatest common epoch as
-	// known here, and where it ends here. No records, and no progress for a follower (KAFKA-13141).
+	// Diverging is set if the fetcher's log is not a prefix of this one. DivergingEpoch is then the largest common
+	// epoch and its local end offset. The fetch returns no records and does not update follower progress (KAFKA-13141).
 	Diverging      bool
 	DivergingEpoch OffsetAndEpoch
 	// AtEnd: nothing to read yet; the fetch may wait.
@@ -89,7 +90,7 @@ type FetchDecision struct {
 	Bound int64
 }
 
-// CheckFetchRole is the first half of a Fetch's checks: epoch, role, and that a follower is one of ours.
+// CheckFetchRole validates a Fetch's leader epoch, the local role and, for a follower, membership in the replica set.
 func (r *Role) CheckFetchRole(q FetchQuery) error {
 	given := q.CurrentLeaderEpoch >= 0
 	leaderRequired := q.FromFollower() || !q.MayReadFollower && q.ReplicaID != FutureReplicaID
@@ -97,7 +98,7 @@ func (r *Role) CheckFetchRole(q FetchQuery) error {
 		return err
 	}
 	if q.FromFollower() && !slices.Contains(r.Replicas, q.ReplicaID) {
-		// A replica that was just added may ask before this broker has heard of it.
+		// A newly added replica may fetch before this broker sees the reassignment.
 		if given {
 			return &UnknownLeaderEpochError{Topic: r.Topic, Partition: r.Partition, Requested: q.CurrentLeaderEpoch, Current: r.Current()}
 		}
@@ -106,8 +107,8 @@ func (r *Role) CheckFetchRole(q FetchQuery) error {
 	return nil
 }
 
-// CheckFetchOffset is the second half: history, then range, then what there is to read. A position below the
-// log start is out of range even if its epoch diverges as well (KAFKA-12996).
+// CheckFetchOffset checks for divergence and validates the offset range, after CheckFetchRole. An offset below the log
+// start is out of range even if its epoch also diverges (KAFKA-12996).
 func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache) (FetchDecision, error) {
 	if q.LastFetchedEpoch >= 0 {
 		found, end := epochs.EndOffsetFor(q.LastFetchedEpoch, pos.End)
@@ -142,8 +143,8 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 	return e
 }
 
-// EndOffsetForEpoch answers OffsetForLeaderEpoch: where epoch asked ends in this leader's log. Both are -1 when
-// that is unknown. The end may lie above the high watermark.
+// EndOffsetForEpoch implements OffsetForLeaderEpoch. It returns -1 for both fields if the epoch is unknown. The offset
+// may exceed the high watermark.
 func (r *Role) EndOffsetForEpoch(current int32, asked int32, pos Positions, epochs epoch.Cache) (OffsetAndEpoch, error) {
 	if err := r.Check(current, current != NoEpoch, true); err != nil {
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err

@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// Errors of this package carry Kafka's names; the server alone turns them into protocol codes. Errors of
-// the log (out of range, storage, corrupt batches, producer sequences) pass through unchanged.
+// These errors are named after Kafka's; package server maps them to protocol codes.
 var (
 	// ErrUnknownTopicOrPartition: not hosted here, and unknown to the cluster metadata too.
 	ErrUnknownTopicOrPartition = errors.New("unknown topic or partition")
@@ -21,19 +20,19 @@ var (
 	ErrInvalidRequiredAcks = errors.New("required acks must be -1, 0 or 1")
 	// ErrTimedOut: the acknowledgement did not come in time; the record may or may not survive.
 	ErrTimedOut = errors.New("timed out waiting for replication")
-	// ErrOffsetNotAvailable: the new leader's high watermark has not yet passed the start of its epoch, so an
-	// answer could go back behind one that was given before.
+	// ErrOffsetNotAvailable: a new leader's high watermark is below its epoch start offset, so ListOffsets could go
+	// backwards (KIP-207).
 	ErrOffsetNotAvailable = errors.New("offset not available: the high watermark has not reached the start of the leader epoch")
 	// ErrUnsupportedTimestamp: a negative timestamp that this version of ListOffsets does not define.
 	ErrUnsupportedTimestamp = errors.New("timestamp has no meaning in this version")
 	// ErrDuplicatePartition: one request names the same partition twice.
 	ErrDuplicatePartition = errors.New("partition named more than once in the request")
-	// ErrOffsetMovedToTieredStorage: a replica asked below the local log start.
+	// ErrOffsetMovedToTieredStorage: a replica fetched below the local log start offset.
 	ErrOffsetMovedToTieredStorage = errors.New("offset moved to tiered storage")
 	// ErrPolicyViolation: the topic's cleanup.policy does not permit the operation.
 	ErrPolicyViolation = errors.New("cleanup.policy does not contain delete")
-	// ErrTxnUnverified: the transaction coordinator could not be asked, or could not tell, whether the partition is part of
-	// the transaction. Nothing was written; the producer tries again.
+	// ErrTxnUnverified: the transaction coordinator was unavailable to verify the partition. Nothing was written; the
+	// producer retries.
 	ErrTxnUnverified = errors.New("unable to verify that the partition is part of the transaction: its coordinator is not available")
 	// ErrSeveralProducers: the transactional batches of one request are of more than one producer.
 	ErrSeveralProducers = errors.New("transactional records of more than one producer id or epoch in one request")
@@ -41,20 +40,20 @@ var (
 	ErrClosed = errors.New("replica manager is closed")
 )
 
-// LeaderAndEpoch names a reign: the broker that leads (-1 none) and the epoch it leads in.
+// LeaderAndEpoch is a leader's broker ID (-1 if none) and leader epoch.
 type LeaderAndEpoch struct {
 	Leader int32
 	Epoch  int32
 }
 
-// OffsetAndEpoch is a checkable position, or the end of an epoch. -1 is unknown, for each of them.
+// OffsetAndEpoch is an offset with its leader epoch. Either may be -1 (unknown).
 type OffsetAndEpoch struct {
 	Offset int64
 	Epoch  int32
 }
 
-// NotLeaderOrFollowerError says that this broker does not hold the role that was asked of it. Current is
-// the leader as far as it is known here ((-1, -1) if not).
+// NotLeaderOrFollowerError means that this broker lacks the role that the request requires. Current is the known
+// leader, or (-1, -1).
 type NotLeaderOrFollowerError struct {
 	Topic     string
 	Partition int32
@@ -71,10 +70,10 @@ func (e *NotLeaderOrFollowerError) Error() string {
 // Is makes errors.Is(err, ErrNotLeaderOrFollower) true.
 func (e *NotLeaderOrFollowerError) Is(target error) bool { return target == ErrNotLeaderOrFollower }
 
-// ErrDirectoryMissing says that a replica's log directory is none of this broker's any more.
-var ErrDirectoryMissing = errors.New("the log directory that has its records is missing here")
+// ErrDirectoryMissing means that a replica's assigned log directory is no longer on this broker.
+var ErrDirectoryMissing = errors.New("the replica's log directory is missing")
 
-// FencedLeaderEpochError says that the request's leader epoch is older than the one known here.
+// FencedLeaderEpochError means that the request's leader epoch is older than the broker's.
 type FencedLeaderEpochError struct {
 	Topic     string
 	Partition int32
@@ -92,7 +91,7 @@ func (e *FencedLeaderEpochError) Error() string {
 // Is makes errors.Is(err, ErrFencedLeaderEpoch) true.
 func (e *FencedLeaderEpochError) Is(target error) bool { return target == ErrFencedLeaderEpoch }
 
-// UnknownLeaderEpochError says that the request's leader epoch is newer than the one known here.
+// UnknownLeaderEpochError means that the request's leader epoch is newer than the broker's.
 type UnknownLeaderEpochError struct {
 	Topic     string
 	Partition int32
@@ -110,7 +109,7 @@ func (e *UnknownLeaderEpochError) Error() string {
 // Is makes errors.Is(err, ErrUnknownLeaderEpoch) true.
 func (e *UnknownLeaderEpochError) Is(target error) bool { return target == ErrUnknownLeaderEpoch }
 
-// InconsistentTopicIDError says that the partition of this name belongs to another topic incarnation.
+// InconsistentTopicIDError means that the request's topic ID differs from the log's.
 type InconsistentTopicIDError struct {
 	Topic           string
 	Partition       int32
@@ -127,8 +126,8 @@ func (e *InconsistentTopicIDError) Error() string {
 // Is makes errors.Is(err, ErrInconsistentTopicID) true.
 func (e *InconsistentTopicIDError) Is(target error) bool { return target == ErrInconsistentTopicID }
 
-// OffsetOutOfRangeError says that a position lies outside of what the partition holds, or that a fetcher's
-// last epoch is above every epoch known here.
+// OffsetOutOfRangeError means that an offset is outside the log, or that the last fetched epoch is newer than all local
+// epochs.
 type OffsetOutOfRangeError struct {
 	Topic              string
 	Partition          int32
@@ -136,7 +135,7 @@ type OffsetOutOfRangeError struct {
 	LogStart, LogEnd   int64
 	LastFetchedEpoch   int32 // -1 when the fetcher gave none
 	LatestEpoch        int32 // -1 when no epoch is known here
-	HighWatermarkBound bool  // the upper bound that was broken is the high watermark (DeleteRecords)
+	HighWatermarkBound bool  // LogEnd holds the high watermark (DeleteRecords)
 }
 
 // ErrOffsetOutOfRange matches every *OffsetOutOfRangeError under errors.Is.
@@ -156,5 +155,5 @@ func (e *OffsetOutOfRangeError) Error() string {
 // Is makes errors.Is(err, ErrOffsetOutOfRange) true.
 func (e *OffsetOutOfRangeError) Is(target error) bool { return target == ErrOffsetOutOfRange }
 
-// ErrLeaderFailed is matched by an error of a leader that says nothing about the follower's log: ask again later.
+// ErrLeaderFailed matches retriable leader-side errors that are unrelated to the follower's log.
 var ErrLeaderFailed = errors.New("the leader failed")

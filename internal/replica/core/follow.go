@@ -5,44 +5,44 @@ import (
 	"time"
 )
 
-// FetchBackoff is how long a follower waits after an error that passes by itself (replica.fetch.backoff.ms).
+// FetchBackoff is the default of replica.fetch.backoff.ms.
 const FetchBackoff = time.Second
 
-// FollowStep is what a follower does next about a partition.
+// FollowStep is a follower's next action after a fetch response.
 type FollowStep int8
 
-// The steps of following.
+// Follower actions.
 const (
-	FollowIgnore   FollowStep = iota // the answer is to a question no longer asked
-	FollowAppend                     // append what came, then high watermark, then log start
-	FollowTruncate                   // cut by epoch; leave high watermark and log start alone
-	FollowRange                      // ask the leader for its range, then OutOfRange
+	FollowIgnore   FollowStep = iota // the response is stale
+	FollowAppend                     // append, then update the high watermark and log start offset
+	FollowTruncate                   // truncate to the diverging epoch; ignore the leader's offsets
+	FollowRange                      // list the leader's offsets, then call OutOfRange
 	FollowTiered                     // rebuild from the remote tier
 	FollowBackoff                    // fetch again after FetchBackoff
 	FollowStop                       // do not fetch until the leader epoch rises
 	FollowFail                       // as FollowStop, and count it as failed
 )
 
-// FollowPosition is where a follower stands: what its next Fetch asks.
+// FollowPosition is the position of a follower's next Fetch.
 type FollowPosition struct {
 	FetchOffset        int64
 	CurrentLeaderEpoch int32
 	LastFetchedEpoch   int32
 }
 
-// FollowAnswer is one partition of a Fetch response, as its follower sees it.
+// FollowResponse is the status of one partition in a Fetch response.
 type FollowAnswer struct {
 	Err       error // nil, an error of this package, or one that ErrCorrupt matches
 	Diverging bool
 }
 
-// ErrCorrupt is matched by whatever says that fetched bytes are not sound records.
+// ErrCorrupt matches errors caused by corrupt fetched records.
 var ErrCorrupt = errors.New("corrupt records")
 
-// Follow decides what a follower that now stands at now does with an answer to a Fetch made at asked.
+// Follow returns the action for a fetch response, given the requested and current positions.
 func Follow(asked, now FollowPosition, a FollowAnswer) FollowStep {
 	if asked.FetchOffset != now.FetchOffset || asked.CurrentLeaderEpoch != now.CurrentLeaderEpoch {
-		// A fenced answer to an older epoch comes here too: the newer epoch is just asked again.
+		// This includes FENCED_LEADER_EPOCH for an older epoch: the next fetch uses the new one.
 		return FollowIgnore
 	}
 	switch {

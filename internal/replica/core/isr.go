@@ -5,15 +5,15 @@ import (
 	"time"
 )
 
-// ISRMember is a member of a proposed in-sync set, with the broker epoch under which the leader knows it, so
-// that the controller can refuse one that has restarted since (KIP-903). -1: not known.
+// ISRMember is a member of a proposed ISR. BrokerEpoch (-1 if unknown) lets the controller reject a broker that has
+// since restarted (KIP-903).
 type ISRMember struct {
 	ID          int32
 	BrokerEpoch int64
 }
 
-// AlterPartition is a wish of the leader: to have NewISR as the in-sync set. Recovering is always false: a
-// leader that proposes has recovered. PartitionEpoch is that of the state it was derived from.
+// AlterPartition is a leader's proposal to change the ISR, based on the state at PartitionEpoch. It always implies the
+// leader recovery state RECOVERED.
 type AlterPartition struct {
 	Topic          string
 	Partition      int32
@@ -25,26 +25,26 @@ type AlterPartition struct {
 	Leaving []int32
 }
 
-// AlterOutcome is what the controller's answer to an AlterPartition means for the leader.
+// AlterOutcome classifies an AlterPartition response.
 type AlterOutcome int8
 
 // The outcomes of an AlterPartition.
 const (
-	// AlterAccepted: the answer carries the new state.
+	// AlterAccepted: the response carries the new state.
 	AlterAccepted AlterOutcome = iota
-	// AlterRefused: back to the committed ISR; the controller attempted nothing or found a member ineligible.
+	// AlterRejected: the change was definitely not applied, so the leader reverts to the committed ISR.
 	AlterRefused
-	// AlterSuperseded: this broker's knowledge is out of date; metadata will bring the truth.
+	// AlterSuperseded: the leader's state is stale, so it waits for a metadata update.
 	AlterSuperseded
-	// AlterRetriable: ask again with the same content after AlterPartitionRetry.
+	// AlterRetriable: resend the same change after AlterPartitionRetry.
 	AlterRetriable
 )
 
 // AlterPartitionRetry is how long to wait before a retriable AlterPartition is sent again.
 const AlterPartitionRetry = 50 * time.Millisecond
 
-// AlterOutcomeOf classifies the per-partition error code of an AlterPartition response. A top-level error, or
-// no answer at all, is AlterRetriable.
+// AlterOutcomeOf classifies a partition's AlterPartition error code. Callers treat top-level and network errors as
+// AlterRetriable.
 func AlterOutcomeOf(code int16) AlterOutcome {
 	switch code {
 	case 0:
@@ -59,33 +59,32 @@ func AlterOutcomeOf(code int16) AlterOutcome {
 	}
 }
 
-// AlterReaction is what became of a change in flight.
+// AlterReaction is the status of an ISR change after its response is processed.
 type AlterReaction int8
 
-// The reactions to the answer of an AlterPartition.
+// Results of AlterPartitionDone.
 const (
-	AlterIgnored AlterReaction = iota // the local state has moved on since it was sent
-	AlterAdopted                      // the returned state is in force
-	AlterDropped                      // the committed ISR is in force, nothing is in flight
-	AlterWaiting                      // still in flight: metadata will end it
+	AlterIgnored AlterReaction = iota // the response is stale
+	AlterAdopted                      // the returned state was applied
+	AlterDropped                      // reverted to the committed ISR
+	AlterWaiting                      // in flight until a metadata update
 	AlterRetry                        // still in flight: send the same again after AlterPartitionRetry
 )
 
-// EffectiveMinISR is min.insync.replicas, but no more than there are replicas.
+// EffectiveMinISR returns min.insync.replicas, capped at the replication factor.
 func (s *State) EffectiveMinISR() int {
 	return max(1, min(s.minISR, len(s.role.Replicas)))
 }
 
-// UnderMinISR says whether the committed ISR is smaller than the effective min.insync.replicas. While it is,
-// the high watermark stands still and acks=all is refused.
+// UnderMinISR reports whether the committed ISR is smaller than EffectiveMinISR. If so, the high watermark does not
+// advance and acks=all is rejected.
 func (s *State) UnderMinISR() bool { return len(s.role.ISR) < s.EffectiveMinISR() }
 
-// InFlight says whether an ISR change awaits the controller's answer.
+// InFlight reports whether an ISR change is pending.
 func (s *State) InFlight() bool { return s.pending != nil }
 
-// inMaximalISR says whether id counts for the high watermark: it is in the committed ISR (a shrink in flight
-// does not count before it is committed), or in an expansion in flight (which counts at once, since the
-// controller may have committed it already).
+// inMaximalISR reports whether id is in the committed ISR or a pending expansion, which the controller may already have
+// committed. Pending shrinks are ignored (KIP-497).
 func (s *State) inMaximalISR(id int32) bool {
 	if s.committedISR(id) {
 		return true
@@ -104,15 +103,15 @@ func (s *State) maximalISRSize() int {
 	return n
 }
 
-// eligible says whether a replica may be in the ISR at all: registered, not fenced, not shutting down, and
-// fetching as the incarnation that is registered.
+// eligible reports whether a replica may join the ISR: its broker is registered, unfenced, not shutting down, and
+// fetching with its current broker epoch.
 func (s *State) eligible(p *Progress, brokers BrokerLookup) bool {
 	b, ok := brokers(p.ID)
 	return ok && !b.Fenced && !b.ShuttingDown && (p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch || mutantStaleBrokerEpoch)
 }
 
-// ProposeExpand puts a follower that has caught up into the ISR: its log end has reached the high watermark
-// and the start of this leader epoch. ok is false when it may not join (yet), or a change is in flight.
+// ProposeExpand proposes adding a follower that has reached both the high watermark and the leader epoch's start
+// offset. ok is false if it does not qualify or a change is in flight.
 func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change AlterPartition, ok bool) {
 	if s.role.Kind != RoleLeader || s.pending != nil || s.inMaximalISR(id) {
 		return AlterPartition{}, false
@@ -127,8 +126,8 @@ func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change 
 	return change, true
 }
 
-// ProposeShrink takes those followers out of the ISR that lack something and were last caught up more than
-// lag ago. ok is false when there is none, or a change is in flight.
+// ProposeShrink proposes removing the followers that have been behind for longer than lag. ok is false if there are
+// none or a change is in flight.
 func (s *State) ProposeShrink(end int64, now time.Time, lag time.Duration, brokers BrokerLookup) (change AlterPartition, ok bool) {
 	if s.role.Kind != RoleLeader || s.pending != nil {
 		return AlterPartition{}, false
@@ -170,7 +169,7 @@ func (s *State) change(isr []int32, brokers BrokerLookup) AlterPartition {
 	return c
 }
 
-// AlterPartitionDone takes the controller's answer to sent. returned is the state in an accepted answer.
+// AlterPartitionDone applies the controller's response to sent. returned is valid only with AlterAccepted.
 func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, returned LeaderAndISR) AlterReaction {
 	if s.pending == nil || s.pending.change.PartitionEpoch != sent.PartitionEpoch ||
 		s.pending.change.LeaderEpoch != sent.LeaderEpoch || !slices.Equal(s.pending.change.NewISR, sent.NewISR) {
@@ -192,8 +191,9 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 		return AlterIgnored
 	}
 	if !s.pending.expand {
-		// Under a min.insync.replicas that this broker has not read yet, those who left may be eligible leaders, whom the
-		// high watermark must not pass (KIP-966). Metadata brings the two in their order; the answer may overtake it.
+		// Apply shrinks only from metadata, where they are ordered with configuration changes. Under a higher
+		// min.insync.replicas that this broker has not seen yet, the removed replicas may be eligible leaders, which
+		// the high watermark must not pass (KIP-966).
 		return AlterWaiting
 	}
 	s.pending = nil

@@ -2,7 +2,7 @@ package core
 
 import "github.com/stelelog/stele/internal/epoch"
 
-// Timestamps with a meaning of their own in ListOffsets.
+// Sentinel timestamps of ListOffsets.
 const (
 	LatestTimestamp                int64 = -1
 	EarliestTimestamp              int64 = -2
@@ -12,7 +12,7 @@ const (
 	EarliestPendingUploadTimestamp int64 = -6
 )
 
-// SupportedTimestamp says whether ListOffsets of this version defines timestamp.
+// SupportedTimestamp reports whether timestamp is valid in the given ListOffsets version.
 func SupportedTimestamp(timestamp int64, version int16) bool {
 	switch timestamp {
 	case LatestTimestamp, EarliestTimestamp:
@@ -30,7 +30,7 @@ func SupportedTimestamp(timestamp int64, version int16) bool {
 	}
 }
 
-// OffsetQuery asks for one offset of a partition.
+// OffsetQuery is a ListOffsets lookup in one partition.
 type OffsetQuery struct {
 	Timestamp          int64
 	ReplicaID          int32
@@ -48,7 +48,7 @@ type TimestampAndOffset struct {
 
 var NoTimestampAndOffset = TimestampAndOffset{Offset: NoOffset, Timestamp: -1, Epoch: NoEpoch}
 
-// OffsetSource is what a lookup needs to know of a partition's log.
+// OffsetSource gives ListOffset access to a partition's log.
 type OffsetSource struct {
 	Positions
 	Epochs epoch.Cache
@@ -56,16 +56,16 @@ type OffsetSource struct {
 	// first copy.
 	Tiered        bool
 	HighestRemote int64
-	// ForTime finds the first record at or above the log start with a timestamp not below ts; ForMaxTimestamp the first
-	// one with the largest timestamp. Both look at all that is local, visible or not.
+	// ForTime finds the first record with a timestamp >= ts, and ForMaxTimestamp the first with the max timestamp. Both
+	// search from the log start offset and include uncommitted records.
 	ForTime         func(ts int64) (found TimestampAndOffset, ok bool, err error)
 	ForMaxTimestamp func() (found TimestampAndOffset, ok bool, err error)
 }
 
-// ListOffset answers q. A consumer asks the leader; DebugConsumerID and FutureReplicaID may ask a follower.
+// ListOffset resolves q. Only DebugConsumerID and FutureReplicaID may query a follower.
 //
-// While the high watermark of a new leader has not reached the start of its epoch ("lagging"), every answer to a
-// consumer that could be smaller than one given by the leader before is ErrOffsetNotAvailable.
+// Until a new leader's high watermark reaches its epoch start offset, consumer lookups that could go backwards fail
+// with ErrOffsetNotAvailable (KIP-207).
 func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, error) {
 	if err := r.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, q.ReplicaID != DebugConsumerID && q.ReplicaID != FutureReplicaID); err != nil {
 		return NoTimestampAndOffset, err
@@ -88,7 +88,7 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 			return NoTimestampAndOffset, ErrOffsetNotAvailable
 		}
 		if q.ReplicaID == FutureReplicaID && r.Kind != RoleLeader {
-			// A follower that has no record of the reign yet ends in an older epoch, and so does its copy.
+			// A follower may have no records of the current leader epoch yet, so use its log's last epoch.
 			return src.special(lastFetchable), nil
 		}
 		return TimestampAndOffset{Offset: lastFetchable, Timestamp: -1, Epoch: r.LeaderEpoch}, nil
@@ -128,7 +128,7 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 	}
 }
 
-// earliest is the log start, with the first epoch of the cache unless that begins above it.
+// earliest returns the log start offset, with its epoch if known.
 func (s *OffsetSource) earliest() TimestampAndOffset {
 	t := TimestampAndOffset{Offset: s.LogStart, Timestamp: -1, Epoch: NoEpoch}
 	if first, ok := s.Epochs.Earliest(); ok && first.StartOffset <= s.LogStart {
@@ -137,7 +137,7 @@ func (s *OffsetSource) earliest() TimestampAndOffset {
 	return t
 }
 
-// special is an offset that is not that of a found record.
+// special returns offset with its epoch and no timestamp.
 func (s *OffsetSource) special(offset int64) TimestampAndOffset {
 	t := TimestampAndOffset{Offset: offset, Timestamp: -1, Epoch: NoEpoch}
 	if e, ok := s.Epochs.ForOffset(offset); ok {

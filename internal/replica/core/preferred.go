@@ -1,8 +1,7 @@
 package core
 
-// PreferredReadReplica is the replica that a consumer in rack should read offset from (KIP-392): this leader when it is in
-// the rack, else the most caught up of the in-sync followers in it whose log is known to hold the offset. ok is false when
-// the consumer should stay with the leader, also when nothing fits. pos is the leader's log.
+// PreferredReadReplica returns the most caught-up ISR follower in rack that has offset (KIP-392). ok is false if there
+// is none or the leader itself is in rack. pos describes the leader's log.
 func (s *State) PreferredReadReplica(rack string, offset int64, pos Positions, brokers BrokerLookup) (id int32, ok bool) {
 	if s.role.Kind != RoleLeader || rack == "" || offset < pos.LogStart || offset > pos.End {
 		return 0, false

@@ -1,14 +1,3 @@
-// Package replica hosts the partitions of one broker. It has two halves.
-//
-// The core is pure: State and the functions in state.go, isr.go, watermark.go, checks.go, offsets.go,
-// preferred.go, truncate.go and follow.go hold what a partition knows about its role, its replicas and its in-sync set,
-// and decide from it. They know no goroutine, clock, file or socket; time is an argument.
-//
-// The runtime (manager.go, partition.go, produce.go, fetch.go, purgatory.go, ...) puts a log under each
-// State, publishes what readers need, and wakes those who wait.
-//
-// Lock order: Partition.roleMu, Partition.mu, the log's own locks, watchList.mu. A waiter is called with none
-// of them held. Manager.mu is taken alone.
 package core
 
 import (
@@ -16,11 +5,11 @@ import (
 	"time"
 )
 
-// Replica ids that name no broker, as Fetch and ListOffsets carry them.
+// Sentinel replica IDs in Fetch and ListOffsets.
 const (
 	ConsumerID      int32 = -1 // an ordinary consumer
-	DebugConsumerID int32 = -2 // a consumer that may ask a follower
-	FutureReplicaID int32 = -3 // the copy of a partition that moves to another log directory
+	DebugConsumerID int32 = -2 // a consumer that may query a follower
+	FutureReplicaID int32 = -3 // a replica being moved to another log directory
 )
 
 // NoEpoch is the absent leader epoch, NoOffset the absent offset, on the wire and in results.
@@ -29,7 +18,7 @@ const (
 	NoOffset int64 = -1
 )
 
-// RoleKind is what a broker is for a partition.
+// RoleKind is a broker's role for a partition.
 type RoleKind int8
 
 // The roles. RoleNone is that of a partition whose metadata has not been applied yet, or that is leaderless.
@@ -50,15 +39,15 @@ func (k RoleKind) String() string {
 	}
 }
 
-// LeaderAndISR is what the controller has decided about a partition. The slices are never changed once
-// they are in a State.
+// LeaderAndISR is a partition's state as committed by the controller. Its slices must not be modified once passed to a
+// State.
 type LeaderAndISR struct {
 	Leader         int32 // -1 none
 	LeaderEpoch    int32
 	PartitionEpoch int32
 	Replicas       []int32
 	ISR            []int32
-	Recovering     bool // the leader came out of an unclean election and has not said yet that it has recovered
+	Recovering     bool // leader recovery state after an unclean election (KIP-704)
 }
 
 // Role is the part of a partition's state that its readers need. A Role is immutable: each change makes a
@@ -70,12 +59,12 @@ type Role struct {
 	LeaderAndISR
 	// EpochStart is the log end offset at the moment this broker took over LeaderEpoch; -1 unless Kind is RoleLeader.
 	EpochStart int64
-	// LeadingSince is the leader epoch in which this broker began to lead without a break since; -1 unless Kind is
-	// RoleLeader. A record appended in an epoch below it may have been cut meanwhile.
+	// LeadingSince is the first epoch of this broker's uninterrupted leadership, or -1 if it is not leader. Records
+	// appended in earlier epochs may have been truncated.
 	LeadingSince int32
 }
 
-// Current is the leader and epoch this role knows.
+// Current returns the leader and leader epoch.
 func (r *Role) Current() LeaderAndEpoch {
 	return LeaderAndEpoch{Leader: r.Leader, Epoch: r.LeaderEpoch}
 }
@@ -85,11 +74,12 @@ func (r *Role) Current() LeaderAndEpoch {
 // Invariant: LogStart <= LocalLogStart <= End, LogStart <= HighWatermark <= End, LastStable <= HighWatermark.
 type Positions struct {
 	LogStart, LocalLogStart, HighWatermark, LastStable, End int64
-	// AckEnd is how far the log may be acknowledged: End, unless a flush is under way that flush.messages asks for.
+	// AckEnd is the offset up to which records may be acknowledged: End, unless a flush required by flush.messages is
+	// pending.
 	AckEnd int64
 }
 
-// Progress is what a leader knows of one remote replica.
+// Progress is the leader's view of one follower.
 type Progress struct {
 	ID          int32
 	BrokerEpoch int64 // of the process that fetched last, -1 unknown
@@ -105,12 +95,12 @@ type Progress struct {
 	joinRejected bool
 }
 
-// caughtUp says whether the replica lacks nothing, or has lacked something for no longer than lag.
+// caughtUp reports whether the replica is at the leader's log end or was caught up within lag.
 func (p *Progress) caughtUp(leaderEnd int64, now time.Time, lag time.Duration) bool {
 	return p.End == leaderEnd || now.Sub(p.LastCaughtUp) <= lag
 }
 
-// BrokerStatus is what the cluster metadata says of a broker.
+// BrokerStatus is a broker's state in the cluster metadata.
 type BrokerStatus struct {
 	Epoch        int64 // of its registration
 	Fenced       bool
@@ -134,14 +124,13 @@ type State struct {
 	pending   *pendingISR
 }
 
-// pendingISR is a change that the controller has not answered yet.
+// pendingISR is an ISR change in flight.
 type pendingISR struct {
 	change AlterPartition
 	expand bool
 }
 
-// NewState is the state of a partition of which nothing is known yet: no role, leader epoch -1. minISR is
-// the topic's min.insync.replicas (>= 1).
+// NewState returns a State with no role and leader epoch -1. minISR is the topic's min.insync.replicas (>= 1).
 func NewState(self int32, topic string, partition int32, minISR int) *State {
 	return &State{self: self, minISR: minISR, role: &Role{
 		Topic: topic, Partition: partition, EpochStart: NoOffset, LeadingSince: NoEpoch,
@@ -149,29 +138,29 @@ func NewState(self int32, topic string, partition int32, minISR int) *State {
 	}}
 }
 
-// Role is the present role. The value never changes.
+// Role returns the current role, which is immutable.
 func (s *State) Role() *Role { return s.role }
 
-// SetMinISR takes over a changed min.insync.replicas.
+// SetMinISR sets min.insync.replicas.
 func (s *State) SetMinISR(n int) { s.minISR = n }
 
-// Followers is a copy of what is known of the remote replicas; empty unless this broker leads.
+// Followers returns a copy of the followers' progress. It is empty unless this broker is leader.
 func (s *State) Followers() []Progress { return slices.Clone(s.followers) }
 
-// stale says whether a decision of the controller is older than the one in force. An equal partition epoch is
-// accepted: the same decision may arrive twice, through metadata and as an AlterPartition answer.
+// stale reports whether p has an older partition epoch. An equal epoch is accepted because a change may arrive both in
+// metadata and in an AlterPartition response.
 func (s *State) stale(p LeaderAndISR) bool { return p.PartitionEpoch < s.role.PartitionEpoch }
 
-// LeaderStart is what BecomeLeader wants done before the partition answers as a leader.
+// LeaderStart is the work that the caller of BecomeLeader must do before serving requests.
 type LeaderStart struct {
-	// NewEpoch: this broker begins a reign. The log must assign (LeaderEpoch, EpochStart), durably before the first
-	// batch of the epoch is written.
+	// NewEpoch is set if a leader epoch starts. The log must persist (LeaderEpoch, EpochStart) before the epoch's first
+	// batch.
 	NewEpoch   bool
 	EpochStart int64
 }
 
-// BecomeLeader makes this broker the leader p names, or updates the ISR of the reign in force. end is the
-// log end offset, which cannot move meanwhile. ok is false, and nothing changes, when p is stale.
+// BecomeLeader makes this broker leader, or updates the ISR within the current epoch. end is the log end offset; the
+// caller must block appends. If p is stale, nothing changes and ok is false.
 func (s *State) BecomeLeader(p LeaderAndISR, end int64, now time.Time) (start LeaderStart, ok bool) {
 	if s.stale(p) {
 		return LeaderStart{}, false
@@ -185,11 +174,11 @@ func (s *State) BecomeLeader(p LeaderAndISR, end int64, now time.Time) (start Le
 	if !wasLeader {
 		since = p.LeaderEpoch
 	}
-	// A recovering leader has recovered by leading; its next AlterPartition tells the controller.
+	// Recovery needs no work; the next AlterPartition reports it as complete.
 	p.Recovering = false
 
-	// Between two reigns of ours that are not neighbours another may have led, whom this broker never heard of, and to whose
-	// log the followers may have cut theirs: what they are known to have is then what they had.
+	// If an epoch was skipped, another broker may have led and the followers may have truncated, so their recorded
+	// progress is invalid.
 	known := wasLeader && (!newEpoch || p.LeaderEpoch == s.role.LeaderEpoch+1)
 	followers := make([]Progress, 0, len(p.Replicas))
 	for _, id := range p.Replicas {
@@ -214,28 +203,27 @@ func (s *State) BecomeLeader(p LeaderAndISR, end int64, now time.Time) (start Le
 	}
 	s.followers = followers
 	if newEpoch || p.PartitionEpoch != s.role.PartitionEpoch {
-		// The same decision once more (by metadata, after the answer to AlterPartition had brought it) says nothing about
-		// a change proposed since: the controller may have committed it, and who joins by it must go on to count.
+		// Keep the pending change if metadata only repeats the current state: the controller may have committed it, so
+		// a joining replica must stay in the maximal ISR.
 		s.pending = nil
 	}
 	s.setRole(RoleLeader, p, epochStart, since)
 	return LeaderStart{NewEpoch: newEpoch, EpochStart: epochStart}, true
 }
 
-// FollowerStart is what BecomeFollower wants done before the partition is fetched.
+// FollowerStart is the work that the caller of BecomeFollower must do before fetching.
 type FollowerStart struct {
-	// Restart: the leader epoch rose, so a running fetcher must begin anew as described below. When false the
-	// fetcher goes on as it is.
+	// Restart is set if the role or leader epoch changed, so fetching must restart at FetchOffset.
 	Restart bool
-	// Truncate: no epoch is known, so the log is first cut to FetchOffset (its high watermark), and divergence can
-	// only be found by offsets. Never done when epochs are known: that was the data loss that KIP-101 ended.
+	// Truncate is set if the log has no epochs and must first be truncated to FetchOffset, its high watermark. This can
+	// lose data, so it is never done when epochs are available (KIP-101).
 	Truncate         bool
 	FetchOffset      int64
 	LastFetchedEpoch int32
 }
 
-// BecomeFollower makes this broker a follower of p.Leader (-1: of nobody yet). latest is the latest epoch in
-// the log's epoch cache, known false when it has none. ok is false, and nothing changes, when p is stale.
+// BecomeFollower makes this broker a follower of p.Leader, which may be -1. latest is the log's latest epoch, valid if
+// known is set. If p is stale, nothing changes and ok is false.
 func (s *State) BecomeFollower(p LeaderAndISR, pos Positions, latest int32, known bool) (start FollowerStart, ok bool) {
 	if s.stale(p) {
 		return FollowerStart{}, false
@@ -256,7 +244,7 @@ func (s *State) setRole(kind RoleKind, p LeaderAndISR, epochStart int64, since i
 	s.role = &Role{Topic: s.role.Topic, Partition: s.role.Partition, Kind: kind, LeaderAndISR: p, EpochStart: epochStart, LeadingSince: since}
 }
 
-// follower is the entry of a remote replica, nil when id is none.
+// follower returns the progress of id, or nil if it is not a follower.
 func (s *State) follower(id int32) *Progress {
 	for i := range s.followers {
 		if s.followers[i].ID == id {
@@ -276,8 +264,8 @@ type FollowerFetch struct {
 	At          time.Time
 }
 
-// UpdateFollower records a follower's fetch. A fetch made by an older incarnation of that broker than the
-// registered one is refused (KIP-903: its log may be gone), as is one by a broker that is no replica.
+// UpdateFollower records a follower's fetch. It rejects non-replicas, and stale broker epochs because the restarted
+// broker may have lost its log (KIP-903).
 func (s *State) UpdateFollower(f FollowerFetch, brokers BrokerLookup) error {
 	p := s.follower(f.ReplicaID)
 	if p == nil {

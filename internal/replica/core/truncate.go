@@ -2,18 +2,17 @@ package core
 
 import "github.com/stelelog/stele/internal/epoch"
 
-// Truncation is where a follower cuts its log.
+// Truncation is the offset to which a follower truncates.
 type Truncation struct {
 	To int64
-	// Finished: the histories agree below To. When false the follower asks again with Epoch, the greatest epoch of its
-	// own that is not above the leader's; with Fetch this simply is the next fetch.
+	// Finished is set if the logs match below To. Otherwise the follower fetches again with Epoch, its largest epoch at
+	// or below the leader's.
 	Finished bool
 	Epoch    int32
 }
 
-// TruncationFor decides where to cut, given where the leader says an epoch ends (its diverging epoch, or its
-// answer to OffsetForLeaderEpoch). hw is the follower's high watermark, end its log end. Cutting below the high
-// watermark is legal here: it happens after an unclean election.
+// TruncationFor computes the truncation point from the leader's diverging epoch or OffsetForLeaderEpoch response
+// (KIP-279). hw and end are the follower's. The result may be below hw after an unclean election.
 func TruncationFor(leader OffsetAndEpoch, epochs epoch.Cache, hw, end int64) Truncation {
 	if leader.Offset == NoOffset {
 		return Truncation{To: min(hw, end), Finished: true, Epoch: NoEpoch}
@@ -32,23 +31,23 @@ func TruncationFor(leader OffsetAndEpoch, epochs epoch.Cache, hw, end int64) Tru
 	}
 }
 
-// OutOfRangeStep is what a follower does about a position that its leader says is out of range.
+// OutOfRangeStep is a follower's action after OFFSET_OUT_OF_RANGE.
 type OutOfRangeStep int8
 
-// The steps out of range.
+// Results of OutOfRange.
 const (
-	// RangeUnknown: an answer was unknown, so there is no offset to act on; back off and ask again.
+	// RangeUnknown: the leader's range is unknown; back off and retry.
 	RangeUnknown OutOfRangeStep = iota
-	// RangeTruncate: the leader ends before this log does; cut to To. This follows an unclean election.
+	// RangeTruncate: the leader's log is shorter, after an unclean election; truncate to its end.
 	RangeTruncate
-	// RangeStartOver: the leader begins after this log ends; drop everything and begin at To, last epoch unknown.
+	// RangeStartOver: the leader's log starts after the local one ends; truncate fully and restart there.
 	RangeStartOver
-	// RangeGoOn: the logs overlap; go on fetching at To, the own log end.
+	// RangeContinue: the logs overlap; keep fetching at the local log end offset.
 	RangeGoOn
 )
 
-// OutOfRange decides it. end is the follower's log end, latest and earliest the leader's answers (-1 unknown).
-// Kafka asks for earliest only when latest is not below end; earliest is not looked at then.
+// OutOfRange returns the action and target offset for a follower whose log ends at end. latest and earliest are the
+// leader's offsets, -1 if unknown. earliest is ignored if latest < end.
 func OutOfRange(end, latest, earliest int64) (step OutOfRangeStep, to int64) {
 	switch {
 	case latest < 0:

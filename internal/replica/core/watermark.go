@@ -2,12 +2,11 @@ package core
 
 import "time"
 
-// NextHighWatermark is the high watermark a leader may advance to: the least log end among itself, the
-// maximal ISR, and followers outside of it that are caught up and could join (waiting for them now lets them
-// join at all, since a follower must reach the high watermark to do so). advanced is false when it stays where it
-// is; it never goes back. It stands still while the ISR is under min.insync.replicas (KIP-966).
+// NextHighWatermark returns the minimum log end offset of the leader, the maximal ISR, and caught-up followers eligible
+// to join it, which otherwise might never reach the high watermark. It never decreases, and does not advance under
+// min.insync.replicas (KIP-966).
 //
-// hw and end are the local log's. brokers is not called when there is no follower.
+// hw and end describe the local log. brokers is not called if there are no followers.
 func (s *State) NextHighWatermark(hw, end int64, now time.Time, lag time.Duration, brokers BrokerLookup) (next int64, advanced bool) {
 	if s.role.Kind != RoleLeader || s.UnderMinISR() {
 		return hw, false
@@ -28,20 +27,19 @@ func (s *State) NextHighWatermark(hw, end int64, now time.Time, lag time.Duratio
 	return next, true
 }
 
-// Alone says that this is a leader without other replicas whose high watermark is where its log ends, as
-// NextHighWatermark would have it.
+// Alone reports whether this is a leader with no followers, whose high watermark tracks its log end offset.
 func (s *State) Alone() bool {
 	return s.role.Kind == RoleLeader && len(s.followers) == 0 && !s.UnderMinISR()
 }
 
-// FollowerHighWatermark is the high watermark a follower takes from its leader's answer, after it has
-// appended: the leader's, within the follower's own log. It may go back.
+// FollowerHighWatermark returns the leader's high watermark clamped to the follower's log, after the append. It may
+// decrease.
 func FollowerHighWatermark(leaderHW int64, pos Positions) int64 {
 	return max(pos.LogStart, min(leaderHW, pos.End))
 }
 
-// FollowerLogStart is the log start a follower takes from its leader's answer, after its high watermark. ok is
-// false when it stays: the leader's is not higher, or lies above this replica's high watermark.
+// FollowerLogStart returns the follower's new log start offset. ok is false if the leader's is not higher, or exceeds
+// the follower's updated high watermark.
 func FollowerLogStart(leaderLogStart int64, pos Positions) (next int64, ok bool) {
 	if leaderLogStart <= pos.LogStart && !mutantLogStartBack || leaderLogStart == pos.LogStart || leaderLogStart < 0 || leaderLogStart > pos.HighWatermark {
 		return pos.LogStart, false
@@ -49,8 +47,8 @@ func FollowerLogStart(leaderLogStart int64, pos Positions) (next int64, ok bool)
 	return leaderLogStart, true
 }
 
-// LowWatermark is the least log start among the leader and its live followers: what DeleteRecords reports.
-// known is false while a live follower has not said where its log starts.
+// LowWatermark returns the lowest log start offset of the leader and its live followers, for DeleteRecords. known is
+// false until all of them have reported one.
 func (s *State) LowWatermark(logStart int64, brokers BrokerLookup) (low int64, known bool) {
 	low = logStart
 	for i := range s.followers {
@@ -66,7 +64,7 @@ func (s *State) LowWatermark(logStart int64, brokers BrokerLookup) (low int64, k
 	return low, true
 }
 
-// CheckAppendAll refuses acks=all when too few replicas are in sync. Nothing may have been written yet.
+// CheckAppendAll returns ErrNotEnoughReplicas if the ISR is too small for acks=all. Call it before appending.
 func (s *State) CheckAppendAll() error {
 	if s.UnderMinISR() {
 		return ErrNotEnoughReplicas
@@ -74,9 +72,8 @@ func (s *State) CheckAppendAll() error {
 	return nil
 }
 
-// AckedAll says whether an append with acks=all that ended before offset required is acknowledged, at high
-// watermark hw. err is ErrNotEnoughReplicasAfterAppend when it was replicated but the in-sync set has become too
-// small to promise anything.
+// AckedAll reports whether an acks=all append that ends below required is complete at high watermark hw. It returns
+// ErrNotEnoughReplicasAfterAppend if the ISR has since fallen below the minimum.
 func (s *State) AckedAll(required, hw int64) (done bool, err error) {
 	if hw < required && !(mutantAcksEarly && s.pending != nil && !s.pending.expand) {
 		return false, nil
