@@ -44,7 +44,7 @@ func TestM028_start_without_controllers(t *testing.T) {
 				b.Start()
 				err := b.Ready(t.Context())
 				switch waited := time.Since(start); {
-				case up == 0 && (err == nil || waited != time.Minute || !strings.Contains(err.Error(), "could not register within 1m0s: no controller answered: check controller.quorum.voters")):
+				case up == 0 && (err == nil || waited != time.Minute || !strings.Contains(err.Error(), "could not register within 1m0s: no controller responded: check controller.quorum.voters")):
 					t.Errorf("after %v: %v", waited, err)
 				case up > 0 && (err != nil || waited < up || waited > up+5*time.Second || b.State() != StateRunning || b.Epoch() != 77):
 					t.Errorf("after %v: %v, state %v, epoch %d", waited, err, b.State(), b.Epoch())

@@ -173,7 +173,7 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 		if pos := p.f.partition("t").Positions(); pos.LogStart != 100 || pos.End != 250 {
 			t.Errorf("the follower: %+v", pos)
 		}
-		if !strings.Contains(p.f.logs.String(), "starting over") || !strings.Contains(p.f.logs.String(), "from=30 to=100") {
+		if !strings.Contains(p.f.logs.String(), "truncating fully") || !strings.Contains(p.f.logs.String(), "from=30 to=100") {
 			t.Errorf("not told:\n%s", p.f.logs)
 		}
 	})
@@ -359,7 +359,7 @@ func TestEvidenceOfBothLogs(t *testing.T) {
 	}{
 		"epoch":  {[][2]int64{{10, 2}, {20, 1}}, []string{"leader sent", "10-19 epoch 2", "20-29 epoch 1", "end offset 10", "2:0"}},
 		"offset": {[][2]int64{{10, 2}, {15, 2}}, []string{"leader sent", "10-19 epoch 2", "15-24 epoch 2", "end offset 10", "high watermark"}},
-		"below":  {[][2]int64{{5, 2}}, []string{"asked from offset 10", "5-14 epoch 2", "end offset 10"}},
+		"below":  {[][2]int64{{5, 2}}, []string{"fetched from offset 10", "5-14 epoch 2", "end offset 10"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -376,7 +376,7 @@ func TestEvidenceOfBothLogs(t *testing.T) {
 				if n := p.f.m.Stats().Failed; n != 1 || p.f.partition("t").Positions().End != 10 {
 					t.Errorf("%d failed, %+v", n, p.f.partition("t").Positions())
 				}
-				for _, said := range append(c.said, "following failed") {
+				for _, said := range append(c.said, "replication failed") {
 					if !strings.Contains(p.f.logs.String(), said) {
 						t.Errorf("not said: %q\n%s", said, p.f.logs)
 					}

@@ -107,7 +107,7 @@ func TestS064_a_volume_goes_the_rest_serves(t *testing.T) {
 	n.start()
 	n.mustReady()
 	serves("after a restart without the volume")
-	if said, _ := os.ReadFile(n.logFile()); !strings.Contains(string(said), "bring its log directory back") {
+	if said, _ := os.ReadFile(n.logFile()); !strings.Contains(string(said), "restore its log directory") {
 		t.Errorf("nothing is said of the missing directory:\n%s", said)
 	}
 	n.kill()

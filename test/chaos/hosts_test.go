@@ -227,7 +227,7 @@ func TestHostsNameAppearsAndMoves(t *testing.T) {
 	c.front.seeds = c.front.seeds[:2]
 	for i := range 2 {
 		c.nodes[i].start()
-		c.awaitLog(i, "voter 3 is not heard of yet")
+		c.awaitLog(i, "voter 3 has not responded yet")
 	}
 	n.start()
 	c.network.resolve(name, 0, 3)

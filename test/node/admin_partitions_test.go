@@ -104,7 +104,7 @@ func TestM027_a_live_broker_is_unregistered(t *testing.T) {
 	if resp := do[*kmsg.UnregisterBrokerResponse](c, 0, req); resp.ErrorCode != 0 {
 		t.Fatalf("unregistered: %d", resp.ErrorCode)
 	}
-	for deadline := time.Now().Add(patience); !strings.Contains(n.Log(), "the controller refuses this broker's heartbeats"); {
+	for deadline := time.Now().Add(patience); !strings.Contains(n.Log(), "broker heartbeat rejected"); {
 		if time.Now().After(deadline) {
 			t.Fatalf("no heartbeat was refused:\n%s", n.Log())
 		}

@@ -65,7 +65,7 @@ func (h *lineHandler) Enabled(_ context.Context, level slog.Level) bool {
 }
 
 func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
-	if r.Message == "replica has moved to another log directory" {
+	if r.Message == "log directory move completed" {
 		h.l.swapped.Store(true)
 		h.l.coverage.hit("move: a copy takes the place of its replica")
 	}
