@@ -46,7 +46,11 @@ const (
 	peerBackoff, peerBackoffMax = 20 * time.Millisecond, 500 * time.Millisecond
 	// peerIdle is the idle timeout of a connection to a voter.
 	peerIdle = time.Minute
+	// peerStartupGrace is how long a voter may take to accept its first message before a warning is logged.
+	peerStartupGrace = 30 * time.Second
 )
+
+var errIdentityMismatch = errors.New("voter identity mismatch")
 
 // PeerTransport is the Transport over controller listeners. It also transfers snapshots and runs quorum formation.
 //
@@ -128,6 +132,7 @@ func (m *Mesh) peerOf(v Voter) *peer {
 	if p == nil {
 		p = &peer{mesh: m, voter: v}
 		p.messages = newLane(p, false)
+		p.messages.graceEnd = time.Now().Add(peerStartupGrace)
 		p.snapshots = newLane(p, true)
 		m.peers[id] = p
 		m.running.Go(p.messages.run)
@@ -378,9 +383,10 @@ type lane struct {
 	wake    chan struct{}
 
 	// Owned by the run goroutine.
-	conn    *wire.Conn
-	pause   time.Duration // current backoff
-	trouble string        // last logged error
+	conn     *wire.Conn
+	pause    time.Duration // current backoff
+	trouble  string        // last logged error
+	graceEnd time.Time     // end of peerStartupGrace; zero once the voter has been reached
 }
 
 func newLane(p *peer, snapshot bool) *lane {
@@ -553,7 +559,7 @@ func (m *Mesh) check(voter Voter, resp *wire.QuorumPeerResponse) error {
 	want := Identity{ClusterID: m.o.Identity.ClusterID, NodeID: voter.VoterID, DirectoryID: voter.VoterDirectoryID}
 	switch {
 	case got != want:
-		return fmt.Errorf("voter identity mismatch: found %s; expected %s", got, want)
+		return fmt.Errorf("%w: found %s; expected %s", errIdentityMismatch, got, want)
 	case resp.ErrorCode != 0 && resp.ErrorMessage != nil:
 		return errors.New(*resp.ErrorMessage)
 	case resp.ErrorCode != 0:
@@ -573,11 +579,7 @@ func (l *lane) failed(err error) {
 	if stood {
 		l.examine()
 	}
-	if reason := err.Error(); reason != l.trouble {
-		voter, addr := l.peer.target()
-		m.o.Logger.Warn("voter unreachable", "voter", voter.VoterID, "address", addr, "cause", reason)
-		l.trouble = reason
-	}
+	l.logFailure(err, time.Now())
 	l.drop()
 	l.report()
 	l.pause = backoff.Next(l.pause, peerBackoff, peerBackoffMax)
@@ -590,8 +592,23 @@ func (l *lane) failed(err error) {
 	l.drop()
 }
 
+// logFailure logs a failed request unless it repeats the previous message. A voter that has never been reached may
+// still be starting, so it causes a warning only after peerStartupGrace.
+func (l *lane) logFailure(err error, now time.Time) {
+	level, msg := slog.LevelWarn, "voter unreachable"
+	if now.Before(l.graceEnd) && !errors.Is(err, errIdentityMismatch) {
+		level, msg = slog.LevelInfo, "waiting for voter to start"
+	}
+	if line := msg + ": " + err.Error(); line != l.trouble {
+		l.trouble = line
+		m := l.peer.mesh
+		voter, addr := l.peer.target()
+		m.o.Logger.Log(m.ctx, level, msg, "voter", voter.VoterID, "address", addr, "cause", err.Error())
+	}
+}
+
 func (l *lane) reached() {
-	l.pause = 0
+	l.pause, l.graceEnd = 0, time.Time{}
 	if l.snapshot {
 		m := l.peer.mesh
 		m.mu.Lock()

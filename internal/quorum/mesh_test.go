@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stelelog/stele/internal/wire"
 )
@@ -65,4 +67,25 @@ func TestWhoIsOfAnotherQuorum(t *testing.T) {
 			t.Errorf("one that %s: %v, want %v", c.name, err, c.want)
 		}
 	}
+}
+
+func TestUnreachableVoterWarnsOnlyAfterStartupGrace(t *testing.T) {
+	var logs strings.Builder
+	m := NewMesh(MeshOptions{Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	defer m.Close()
+	start := time.Now()
+	q := &lane{peer: &peer{mesh: m}, graceEnd: start.Add(peerStartupGrace)}
+	expect := func(err error, after time.Duration, level string) {
+		t.Helper()
+		logs.Reset()
+		q.logFailure(err, start.Add(after))
+		if !strings.Contains(logs.String(), "level="+level) {
+			t.Errorf("%v after %s: logged %q, want level %s", err, after, logs.String(), level)
+		}
+	}
+	expect(errIdentityMismatch, 0, "WARN")
+	expect(ErrBrokerNotAvailable, 0, "INFO")
+	expect(ErrBrokerNotAvailable, peerStartupGrace, "WARN")
+	q.reached()
+	expect(ErrBrokerNotAvailable, 0, "WARN")
 }
