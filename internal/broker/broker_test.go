@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// published notes the images a broker hands to its parts.
+// published records the images that a broker publishes.
 type published struct {
 	mu     sync.Mutex
 	images []*metadata.Image
@@ -93,7 +93,7 @@ func unfenced() metadata.Record {
 	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77}
 }
 
-// registered is the same as the controller first writes it.
+// registered is that registration while still fenced.
 func registered() metadata.Record {
 	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77, Fenced: true}
 }
@@ -102,9 +102,8 @@ func topic(name string, id byte) metadata.Record {
 	return &metadata.TopicRecord{Name: name, TopicID: kafka.UUID{0: 1, 15: id}}
 }
 
-// A broker becomes ready once it is registered, has published an image and is
-// unfenced, though the first controller it asks is not active yet; producer ids come
-// from blocks that the controller gives.
+// A broker becomes ready after registering, publishing an image and being unfenced, even if the controller is initially
+// inactive. It then allocates producer IDs.
 func TestBrokerBecomesReady(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -159,8 +158,8 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 	}
 }
 
-// E-017: nothing is applied before the image has this process's own registration: what is older names this broker as
-// the leader of epochs in which an earlier process of it led.
+// E-017: no image is published before this incarnation's registration, because older images would resume the previous
+// incarnation's leader epochs.
 func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -181,9 +180,8 @@ func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	}
 }
 
-// The first image has all that was committed when it could be made, also what came
-// after the snapshot that a starting broker is given: partitions on disk that it did
-// not name would be taken for strays.
+// The first image includes the committed records after the snapshot. Otherwise newer partitions on disk would be
+// treated as strays.
 func TestFirstImageHasCaughtUp(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -225,8 +223,9 @@ func TestM042_transaction_is_published_whole(t *testing.T) {
 	}
 }
 
-// Uncommitted batches are fetched and not applied; when the leader takes them back, the observer truncates and goes on with what replaced them.
-func TestM041_uncommitted_batches_taken_back(t *testing.T) {
+// Uncommitted batches are not applied. If the leader truncates them, the observer does too and applies their
+// replacements.
+func TestM041_uncommitted_batches_are_truncated(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), registered())
@@ -250,8 +249,7 @@ func TestM041_uncommitted_batches_taken_back(t *testing.T) {
 	}
 }
 
-// A snapshot is fetched in pieces cut anywhere and replaces the image; one that lacks
-// its footer is not adopted.
+// A snapshot fetched in arbitrary chunks replaces the image, unless its footer is missing.
 func TestSnapshotReplacesTheImage(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -300,9 +298,8 @@ func snapshotOf(t *testing.T, records ...metadata.Record) []byte {
 	return join(header, b.Bytes(), snapshotFooter())
 }
 
-// A new quorum epoch is adopted from the answer, and a refused heartbeat is told to
-// whoever asks why the broker is not well.
-func TestBrokerFollowsEpochsAndSaysWhyItIsRefused(t *testing.T) {
+// A broker adopts a new quorum epoch from a response, and reports rejected heartbeats as a health problem.
+func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), unfenced())
@@ -338,8 +335,7 @@ func TestBrokerFollowsEpochsAndSaysWhyItIsRefused(t *testing.T) {
 	}
 }
 
-// A broker that is refused because it does not serve a feature at its finalized level says which, and gets in when the
-// feature is lowered.
+// A broker rejected for an unsupported feature level names the feature, and registers once it is downgraded.
 func TestUnservedFeatureIsNamed(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -362,8 +358,7 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 	}
 }
 
-// A record that does not fit the image ends the process: going on would show clients
-// another cluster than the controller's.
+// A record that cannot be replayed is fatal, because the image would diverge from the controller's.
 func TestRecordThatDoesNotFitIsFatal(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -375,9 +370,8 @@ func TestRecordThatDoesNotFitIsFatal(t *testing.T) {
 	}
 }
 
-// Places of replicas reach the controller, though it refuses them at first, and the
-// newest word about a replica is the one it keeps.
-func TestPlacesOfReplicasAreTold(t *testing.T) {
+// Directory assignments are retried until the controller accepts them, and the latest per replica wins.
+func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.refusePlaces = 1
@@ -413,7 +407,7 @@ func TestPlacesOfReplicasAreTold(t *testing.T) {
 	}
 }
 
-// A failed log directory that the controller does not take note of in time ends the broker; one that it has does not.
+// A broker fails only if the controller does not acknowledge a failed log directory in time.
 func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 	t.Parallel()
 	for _, refused := range []bool{false, true} {

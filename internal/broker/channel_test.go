@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// slowController answers Envelopes only when it is let; each connection answers in order.
+// slowController holds Envelope responses until released, preserving order per connection.
 type slowController struct {
 	accepted atomic.Int32
 	arrived  chan struct{} // one for each Envelope
@@ -55,9 +55,8 @@ func (s *slowController) serve(conn net.Conn) {
 	}
 }
 
-// A client that goes away while its request is at the controller leaves the
-// connection to the others: what they asked for is not sent a second time.
-func TestGoneClientLeavesTheChannel(t *testing.T) {
+// Canceling one forwarded request keeps the connection open, so other requests are not sent twice.
+func TestCanceledRequestKeepsConnection(t *testing.T) {
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -108,9 +107,8 @@ func TestGoneClientLeavesTheChannel(t *testing.T) {
 	}
 }
 
-// Whoever waits for a connection that somebody else is making gives up when its own time is over, and closing
-// the channel waits for nobody: both also while the address swallows every attempt.
-func TestChannelWithAnAddressThatSwallows(t *testing.T) {
+// While a dial hangs, other callers still time out on their own deadlines and close does not block.
+func TestChannelWithHangingDial(t *testing.T) {
 	t.Parallel()
 	attempt := make(chan struct{})
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {

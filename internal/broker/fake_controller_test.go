@@ -15,8 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// fakeController speaks just enough of a controller listener to lead a broker: it
-// serves a metadata log that the test writes, and says what it is told to say.
+// fakeController is a minimal controller listener with a scripted metadata log and responses.
 type fakeController struct {
 	t        *testing.T
 	listener net.Listener // nil: it is reached by pipes only
@@ -30,15 +29,15 @@ type fakeController struct {
 	snapshot      []byte
 	snapshotID    [2]int64 // end offset, epoch
 	diverge       *kmsg.FetchResponseTopicPartitionDivergingEpoch
-	notController int   // answers NOT_CONTROLLER to so many registrations
-	registerCode  int16 // what registrations are answered
-	heartbeatCode int16 // what heartbeats are answered
+	notController int   // number of registrations to fail with NOT_CONTROLLER
+	registerCode  int16 // error code for registrations
+	heartbeatCode int16 // error code for heartbeats
 	wantShutdown  bool
 	registrations int
-	refusePlaces  int                                   // so many requests with places are refused
-	places        map[kafka.TopicIDPartition]kafka.UUID // what the broker told of its replicas
-	asked         []string                              // pieces of snapshots: end offset, epoch, position, under which leader epoch
-	onPiece       func(position int64)                  // called, without the lock, before a piece is answered
+	refusePlaces  int                                   // number of AssignReplicasToDirs requests to reject
+	places        map[kafka.TopicIDPartition]kafka.UUID // directory assignments received
+	asked         []string                              // FetchSnapshot requests: end offset, epoch, position, leader epoch
+	onPiece       func(position int64)                  // called without the lock before each FetchSnapshot response
 	conns         map[net.Conn]bool
 }
 
@@ -74,7 +73,7 @@ func newFakeController(t *testing.T) *fakeController {
 	return f
 }
 
-// change alters the fake under its lock and wakes parked fetches.
+// change alters the fake under its lock and wakes delayed fetches.
 func (f *fakeController) change(alter func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -261,7 +260,7 @@ func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Resp
 		p.ErrorCode = 98
 	default:
 		p.Size, p.Position = int64(len(f.snapshot)), asked.Position
-		p.Bytes = f.snapshot[asked.Position:min(asked.Position+100, p.Size)] // pieces cut anywhere
+		p.Bytes = f.snapshot[asked.Position:min(asked.Position+100, p.Size)] // chunks ignore batch boundaries
 	}
 	topic := kmsg.NewFetchSnapshotResponseTopic()
 	topic.Topic = kafka.MetadataTopic
@@ -270,7 +269,7 @@ func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Resp
 	return resp
 }
 
-// leadAnew begins another quorum epoch.
+// nextEpoch starts a new quorum epoch.
 func (f *fakeController) leadAnew() { f.change(func() { f.epoch++ }) }
 
 func (f *fakeController) assign(req *kmsg.AssignReplicasToDirsRequest) kmsg.Response {

@@ -12,9 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Many changes of in-sync sets at a time, as when a broker is lost that had thousands of partitions, go in requests of which
-// each is small enough for the controller to take; each is answered.
-func TestInSyncChangesGoInParts(t *testing.T) {
+// Thousands of simultaneous ISR changes are split into requests within the controller's limit, and all complete.
+func TestISRChangesAreSplitIntoRequests(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -47,8 +46,7 @@ func TestInSyncChangesGoInParts(t *testing.T) {
 	}
 }
 
-// The retry of a change that metadata has ended meanwhile does not take the place of the next, whose partition would wait for
-// an answer for good.
+// Retrying an obsolete change does not displace a newer one, which would then never complete.
 func TestALateRetryDisplacesNoChange(t *testing.T) {
 	t.Parallel()
 	c := newInSyncChanges(1)

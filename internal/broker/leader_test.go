@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// A fetch session that was given up is named by the request for the next one, which ends it at the leader: sessions of
-// followers are not made room from, and a connection that is dropped again and again would leave one each time.
+// A full fetch carries the abandoned session's ID so that the leader frees it. Follower sessions are not evicted, so
+// each reconnect would otherwise leak one.
 func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 	t.Parallel()
 	l := &leaderEndpoint{broker: &Broker{life: newLifecycle(&Options{})}, id: 1}

@@ -44,7 +44,6 @@ func follower(t *testing.T, epoch int32) *observerState {
 // Batches above the high watermark wait until it has passed them, and come out
 // once, in order.
 func TestM043_batches_above_high_watermark_wait(t *testing.T) {
-	// A batch above the high watermark is not applied; then the high watermark rises and it is.
 	t.Parallel()
 	s := follower(t, 3)
 	if err := s.append(join(batchAt(t, 0, 3, 2), batchAt(t, 2, 3, 3), batchAt(t, 5, 3, 1))); err != nil {
@@ -61,8 +60,8 @@ func TestM043_batches_above_high_watermark_wait(t *testing.T) {
 	}
 }
 
-// A torn or corrupt batch, or one of a later epoch, ends what is taken from an answer.
-func TestObserverStopsAtWhatItCannotTrust(t *testing.T) {
+// The observer stops appending at a partial, corrupt or newer-epoch batch.
+func TestObserverStopsAtInvalidBatch(t *testing.T) {
 	t.Parallel()
 	good, torn := batchAt(t, 0, 3, 1), batchAt(t, 1, 3, 4)
 	s := follower(t, 3)
@@ -85,7 +84,6 @@ func TestObserverStopsAtWhatItCannotTrust(t *testing.T) {
 
 // A diverging epoch above the high watermark truncates; below it, it is fatal.
 func TestM041_divergence(t *testing.T) {
-	// DivergingEpoch above the high watermark truncates to where the histories part; below it the observer stops, loudly.
 	t.Parallel()
 	s := follower(t, 5)
 	if err := s.append(join(batchAt(t, 0, 2, 10), batchAt(t, 10, 3, 5), batchAt(t, 15, 5, 5))); err != nil {
@@ -104,8 +102,7 @@ func TestM041_divergence(t *testing.T) {
 	}
 }
 
-// What an answer says of the leader is adopted by epoch; two leaders of one epoch
-// are a contradiction that must not be passed over.
+// The observer adopts the leader of the newest epoch. Two leaders in one epoch are fatal.
 func TestObserverLearnsLeaders(t *testing.T) {
 	t.Parallel()
 	s := newObserverState()
@@ -132,13 +129,12 @@ func TestObserverLearnsLeaders(t *testing.T) {
 	}
 }
 
-// A controller that says it is not the leader, and does not say who is, is not asked again and again: the observer forgets
-// that leader and asks any controller. One that names another sends it there.
-func TestObserverForgetsALeaderThatIsNone(t *testing.T) {
+// After NOT_LEADER_OR_FOLLOWER, the observer follows the leader hint or, without one, tries the other controllers.
+func TestObserverForgetsDeposedLeader(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name  string
-		named leader // in the answer
+		named leader // in the response
 		want  int32
 	}{{"nobody", leader{-1, 3}, noLeader}, {"another", leader{2, 4}, 2}} {
 		o := newObserver(&Options{Logger: slog.New(slog.DiscardHandler)}, nil, nil)

@@ -16,8 +16,8 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// M-028: a broker that starts while no controller is there gives up after initial.broker.registration.timeout.ms, a
-// minute, and says what it was waiting for; one whose controllers come up after 50 seconds joins.
+// M-028: without a controller, startup fails with an explanation after initial.broker.registration.timeout.ms (one
+// minute). It succeeds if the controllers start after 50 seconds.
 func TestM028_start_without_controllers(t *testing.T) {
 	for name, up := range map[string]time.Duration{"never": 0, "after 50 s": 50 * time.Second} {
 		t.Run(name, func(t *testing.T) {
@@ -57,9 +57,8 @@ func TestM028_start_without_controllers(t *testing.T) {
 	}
 }
 
-// M-026: with all controllers unreachable for a minute a broker that runs stays running, on the image that it has, and what a
-// client wants of the controller ends with "no controller" when the time for that is up; when they are back the same request
-// goes through.
+// M-026: a broker keeps running on its current image while all controllers are unreachable for a minute. Forwarded
+// requests time out with ErrNoController, and succeed once the controllers return.
 func TestM026_all_controllers_unreachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeController{t: t, grown: make(chan struct{}), epoch: 1, conns: map[net.Conn]bool{}}
@@ -90,7 +89,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		if err := b.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		<-time.After(10 * time.Second) // virtual: the lag counts from the last answer, not from the start
+		<-time.After(10 * time.Second) // virtual: the lag counts from the last response, not from the start
 		mu.Lock()
 		away = true
 		for _, conn := range ends {
@@ -137,8 +136,8 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 	})
 }
 
-// M-040: the leader changes while a snapshot is fetched in pieces, with another snapshot and with the same: what was fetched
-// so far is not adopted, the download begins anew under the new epoch, and the image is the new leader's.
+// M-040: a leader change during a snapshot download restarts it in the new epoch, whether or not the snapshot ID
+// changes.
 func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 	t.Parallel()
 	for name, another := range map[string]bool{"another snapshot": true, "the same snapshot": false} {

@@ -10,13 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Markers that nobody waits for any more are not written.
+// Markers are not written once the request's context is done.
 func TestAppendMarkersTooLate(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	markers := []coordinator.Marker{{Partitions: []kafka.TopicPartition{{Topic: "t"}, {Topic: "t", Partition: 1}}}, {Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic}}}}
-	got := (&TxnChannel{}).AppendMarkers(ctx, markers) // without replicas and groups it could write nothing
+	got := (&TxnChannel{}).AppendMarkers(ctx, markers) // an attempted write would panic
 	for i, m := range markers {
 		if len(got[i]) != len(m.Partitions) {
 			t.Fatalf("%v", got)

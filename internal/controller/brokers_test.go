@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// Each condition of a registration, one by one, in order: of two faults the earlier is told.
+// Registration checks run in order, and the first failure is returned.
 func TestM018_registration_checks(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -54,7 +54,7 @@ func TestM018_registration_checks(t *testing.T) {
 		}
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "share.version", FeatureLevel: 1}})
-	// What this release does not serve was finalized before a take-over: our own brokers do not list it either.
+	// An unsupported feature finalized before a takeover does not block registration.
 	if r := k.c.RegisterBroker(k.at(), registration(1, 1)); r.Err != nil {
 		t.Errorf("a finalized feature that nobody serves: %v", r.Err)
 	}
@@ -66,8 +66,8 @@ func TestM018_registration_checks(t *testing.T) {
 	}
 }
 
-// One incarnation registers twice: same epoch, state kept. Another one is refused inside the session and
-// gets a higher epoch after it; without a heartbeat it is accepted at once.
+// Re-registering an incarnation keeps its epoch and state. A new incarnation is rejected during the session and gets a
+// higher epoch after it, or immediately if the old one never sent a heartbeat.
 func TestM019_incarnations_and_sessions(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -136,7 +136,7 @@ func TestM021_unfence_needs_own_registration(t *testing.T) {
 	}
 }
 
-// The table of a broker's states, by raw heartbeats, with the records of each step in order.
+// Heartbeats drive each broker state transition and write the expected records in order.
 func TestM022_heartbeat_states(t *testing.T) {
 	t.Parallel()
 	want := func(fence, shutdown bool) func(*kmsg.BrokerHeartbeatRequest) {
@@ -242,9 +242,9 @@ func TestM024_silent_broker_is_fenced(t *testing.T) {
 	}
 }
 
-// A lost connection fences only together with a refusing listener, after half a second; a heartbeat undoes it;
-// a new incarnation with the same disks is accepted at once, one with others is not.
-func TestLostConnectionIsEvidence(t *testing.T) {
+// A lost connection plus a refused reconnect fences a broker after 500 ms, unless a heartbeat arrives. A new
+// incarnation registers immediately only with the same directories.
+func TestLostConnectionFencesEarly(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -281,8 +281,8 @@ func TestLostConnectionIsEvidence(t *testing.T) {
 	}
 }
 
-// A sole replica that is killed and comes back: it is the last known leader, or without eligible leaders stays in the
-// ISR; its leader epoch rises by two, and it is not an unclean election.
+// A killed sole replica is re-elected cleanly, as last known leader or (without ELR) last ISR member. The leader epoch
+// increases by two.
 func TestSoleReplicaRestart(t *testing.T) {
 	t.Parallel()
 	for _, k := range []*cluster{newCluster(t), newCluster(t).withoutELR()} {
@@ -305,8 +305,8 @@ func TestSoleReplicaRestart(t *testing.T) {
 	}
 }
 
-// An eligible replica whose log was lost and is begun anew in a sound directory is not eligible any more.
-func TestReplicaBegunAnewIsNotEligible(t *testing.T) {
+// A replica leaves the ELR when its lost log is recreated in another directory.
+func TestRecreatedReplicaIsNotEligible(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t, "min.insync.replicas=2")
 	k.start(1, 2)
@@ -438,7 +438,7 @@ func TestM005_bootstrap_records(t *testing.T) {
 	}
 }
 
-// A controller registers, below level 15 it cannot, and it is unregistered unless it is a voter or not known.
+// Controller registration requires metadata.version 15. Unregistering fails for voters and unknown controllers.
 func TestControllerRegistration(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -470,8 +470,8 @@ func TestControllerRegistration(t *testing.T) {
 	}
 }
 
-// A broker all of whose directories are cordoned gets no new replicas, by placement or by hand, and keeps those it has; a
-// part of them makes no difference, and taking the cordon away lets it in again. Below level 30 there is no such setting.
+// A fully cordoned broker keeps its replicas but gets no new ones, automatically or manually, until uncordoned. A
+// partial cordon has no effect. The setting requires metadata.version 30.
 func TestM031_cordoned_broker(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -561,8 +561,8 @@ func TestM031_cordoned_broker(t *testing.T) {
 	}
 }
 
-// 4.8: a leaderless partition whose last replica in sync cannot lead (its directory is offline) notes that one as the last
-// known when it then leaves the in-sync set after an unclean stop: else nobody would ever lead it again.
+// 4.8: if a leaderless partition's last ISR member has an offline directory and then stops uncleanly, it becomes the
+// last known leader. Otherwise no replica could be elected again.
 func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	t.Parallel()
 	p := &metadata.Partition{Replicas: []int32{1, 2}, ISR: []int32{1}, Leader: metadata.NoLeader, LeaderEpoch: 3}
@@ -575,7 +575,7 @@ func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	}
 }
 
-// A controller that stood still for longer than a session fences nobody for that; a broker that stays silent afterwards is fenced.
+// A controller pause longer than a session fences no brokers. A broker that stays silent afterwards is fenced.
 func TestPauseOfTheControllerFencesNobody(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)

@@ -61,7 +61,7 @@ func TestB025_append_and_subtract(t *testing.T) {
 			t.Errorf("after %d %s: %q, want %q", c.op, c.value, v, c.want)
 		}
 	}
-	// A part is taken out where it is the same, not where it begins like another.
+	// SUBTRACT matches whole elements, not prefixes.
 	const throttled = "leader.replication.throttled.replicas"
 	for _, c := range []configOp{{add, throttled, new("0:1,0:10,1:1")}, {sub, throttled, new("0:1")}} {
 		if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(), incremental(2, "t", c)))); err != nil {
@@ -76,7 +76,7 @@ func TestB025_append_and_subtract(t *testing.T) {
 	}
 }
 
-// The legacy AlterConfigs removes what it does not name; a value that is not valid changes nothing.
+// Legacy AlterConfigs deletes omitted keys. An invalid value changes nothing.
 func TestB023_alter_configs_replaces(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -97,7 +97,7 @@ func TestB023_alter_configs_replaces(t *testing.T) {
 	}
 }
 
-// Faults of IncrementalAlterConfigs, and which of them write records.
+// IncrementalAlterConfigs returns the expected error and record count for each request.
 func TestM049_incremental_alter_configs(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -118,7 +118,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		{incremental(2, "t", configOp{set, "retention.ms", new("-2")}), ErrInvalidConfig, 0},
 		{incremental(2, "t", configOp{set, "leader.replication.throttled.replicas", new(strings.Repeat("x", 32768))}), ErrInvalidConfig, 0},
 		{incremental(2, "t", configOp{set, "retention.ms", new("1")}, configOp{set, "retention.ms", new("2")}), ErrInvalidRequest, 0},
-		// A setting that is named twice is refused whatever is done to it first.
+		// A duplicate key is rejected regardless of the operations.
 		{incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{set, "retention.ms", new("2")}), ErrInvalidRequest, 0},
 		{incremental(2, "t", configOp{del, "retention.ms", nil}, configOp{del, "retention.ms", nil}), ErrInvalidRequest, 0},
 		{incremental(2, "t", configOp{add, "cleanup.policy", new("compact")}, configOp{set, "cleanup.policy", new("delete")}), ErrInvalidRequest, 0},
@@ -127,7 +127,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 		{incremental(2, "t", configOp{sub, "cleanup.policy", new("compact")}, configOp{del, "cleanup.policy", nil}), ErrInvalidRequest, 0},
 		{incremental(2, "t", configOp{9, "retention.ms", new("1")}), ErrInvalidRequest, 0},
 		{incremental(2, "no", configOp{set, "retention.ms", new("1")}), ErrUnknownTopicOrPartition, 0},
-		{incremental(2, "no", configOp{set, "retention.ms", new("x")}), ErrInvalidConfig, 0}, // the value is looked at first
+		{incremental(2, "no", configOp{set, "retention.ms", new("x")}), ErrInvalidConfig, 0}, // the value is validated first
 		{incremental(4, "1", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
 		{incremental(4, "1", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
 		{incremental(4, "", configOp{set, "log.cleaner.threads", new("2")}), nil, 1},
@@ -150,7 +150,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 	}
 }
 
-// With eligible leader replicas, min.insync.replicas is not a single broker's, and its change clears them.
+// With ELR enabled, min.insync.replicas cannot be set per broker, and changing it clears the ELRs.
 func TestM050_min_isr_with_elr(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -215,7 +215,8 @@ func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
 	}
 }
 
-// metadata.version moves only within what is supported, never back across a change, all features or none.
+// metadata.version updates must be supported, cannot downgrade across a format change, and are atomic with other
+// features.
 func TestM012_update_features(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -258,7 +259,7 @@ func TestM015_a_broker_holds_the_level_back(t *testing.T) {
 	}
 }
 
-// Client quotas: each fault, one record per change, removal only of what is there, and what describing finds.
+// Client quotas are validated, write one record per actual change, and can be described.
 func TestM054_client_quotas(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -323,8 +324,8 @@ func TestM054_client_quotas(t *testing.T) {
 	}
 }
 
-// Going back at any point to the committed state gives what a fresh replay of the committed records gives,
-// and going on from there works; a request of many kinds is made before each.
+// After any sequence of requests, Revert yields the same state as replaying the committed records, and the controller
+// keeps working.
 func TestRevertEqualsFreshReplay(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
@@ -380,8 +381,8 @@ func TestRevertEqualsFreshReplay(t *testing.T) {
 	})
 }
 
-// checkPartitions looks at what holds for every partition after every request: the ISR is a part of the
-// replicas and, without eligible leaders, never empty; the leader is in it, registered and not fenced.
+// checkPartitions verifies that each ISR is a subset of the replicas and, without ELR, nonempty, and that the leader is
+// an unfenced member.
 func checkPartitions(t *rapid.T, img *metadata.Image) {
 	t.Helper()
 	for _, topic := range img.Topics().All() {

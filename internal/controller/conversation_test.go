@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// Conversations between brokers and a controller, with the exact records and replies of every step. Each
-// file says what it shows. Commands: register, heartbeat, create, isr, lost, refused, advance, crash.
+// Data-driven broker and controller scenarios, with the exact records and replies of each step. Commands: register,
+// heartbeat, create, isr, lost, refused, advance, crash.
 func TestConversations(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/*.txt")
@@ -101,7 +101,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 	return ""
 }
 
-// advance lets time pass from deadline to deadline and tells what happens; no-op records are left out.
+// advance runs the timers for the given duration and formats the results, omitting no-op records.
 func (k *cluster) advance(by time.Duration, start time.Time) string {
 	end := k.now.Add(by)
 	var out strings.Builder
@@ -123,7 +123,7 @@ func (k *cluster) advance(by time.Duration, start time.Time) string {
 	}
 }
 
-// tell applies a result and says what it was.
+// applyAndFormat applies a result and returns it as text.
 func (k *cluster) tell(r Result) string {
 	var out strings.Builder
 	for _, rec := range r.Records {

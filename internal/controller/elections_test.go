@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// fence takes brokers out, and unfence brings them back in.
+// fence fences the given brokers.
 func (k *cluster) fence(ids ...int32) {
 	k.t.Helper()
 	for _, id := range ids {
@@ -27,7 +27,7 @@ func (k *cluster) unfence(ids ...int32) {
 	}
 }
 
-// inSync makes a partition's replicas in sync, by its leader's word.
+// inSync sets a partition's ISR through AlterPartition.
 func (k *cluster) inSync(topic string, id int32, members ...int32) {
 	k.t.Helper()
 	t, _ := k.c.Image().Topic(topic)
@@ -37,7 +37,7 @@ func (k *cluster) inSync(topic string, id int32, members ...int32) {
 	}
 }
 
-// pass lets time go by in steps in which all brokers are heard of, and counts the records of each kind but NoOps.
+// pass advances time while the given brokers heartbeat, and counts the records by type, excluding no-ops.
 func (k *cluster) pass(d time.Duration, alive ...int32) map[string]int {
 	k.t.Helper()
 	counts := map[string]int{}
@@ -61,9 +61,8 @@ func (k *cluster) pass(d time.Duration, alive ...int32) map[string]int {
 	return counts
 }
 
-// Every leader.imbalance.check.interval.seconds leadership goes back to first replicas that are in sync and alive, of all
-// partitions, a thousand to a run and the rest at once afterwards; not to one that is behind or away; never when
-// auto.leader.rebalance.enable is false.
+// Every leader.imbalance.check.interval.seconds, live in-sync preferred replicas are elected, in consecutive runs of
+// 1000, unless auto.leader.rebalance.enable is false.
 func TestLeadersAreRebalanced(t *testing.T) {
 	t.Parallel()
 	for _, enabled := range []bool{true, false} {
@@ -94,7 +93,7 @@ func TestLeadersAreRebalanced(t *testing.T) {
 		}
 		runs := 0
 		if enabled {
-			// At the end of the interval: run by run.
+			// Reach the end of the interval and check each run.
 			k.now = k.now.Add(time.Second)
 			k.unfence(1, 2)
 			for {
@@ -131,8 +130,8 @@ func TestLeadersAreRebalanced(t *testing.T) {
 	}
 }
 
-// Leaderless partitions of topics that permit it get a leader that was not in sync, within unclean.leader.election.interval.ms
-// of the permission; those of other topics wait for a replica that was.
+// Enabling unclean elections for a topic elects a leader within unclean.leader.election.interval.ms. Other topics stay
+// offline.
 func TestUncleanElectionsByTopic(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -169,8 +168,7 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 	}
 }
 
-// A topic is deleted at once though a broker with a replica is away: its name is free for another, and the broker that comes
-// back changes nothing about either.
+// A topic can be deleted and recreated while a replica's broker is down. The broker's return affects neither.
 func TestDeletionWithAReplicaAway(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -190,7 +188,7 @@ func TestDeletionWithAReplicaAway(t *testing.T) {
 	if kinds(r.Records) != "BrokerRegistrationChange" {
 		t.Errorf("back: %s", kinds(r.Records))
 	}
-	// What it says of its old replicas is said of an id that is gone.
+	// Its directory assignments refer to the deleted topic ID.
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = 2, k.broker(2).Epoch
 	req.Directories = []kmsg.AssignReplicasToDirsRequestDirectory{{ID: dirOf(2), Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// everyFeature announces features that this release does not serve yet, so that their rules can be tried.
+// everyFeature declares support for unimplemented features so that their rules can be tested.
 func everyFeature(k *cluster) *cluster {
 	levels := map[string]int16{metadata.FeatureELR: 1, metadata.FeatureTransaction: 2, metadata.FeatureGroup: 1}
 	k.c.opt.Supported = func(name string) (metadata.Feature, bool) {
@@ -38,7 +38,7 @@ func (k *cluster) updateFeatures(version int16, updates ...featureUpdate) Result
 	return k.c.UpdateFeatures(k.at(), req)
 }
 
-// Two updates, one of which is refused, change nothing, whichever comes first; both together are one batch.
+// If either of two updates is invalid, neither applies. Two valid updates are one batch.
 func TestM013_all_or_nothing(t *testing.T) {
 	t.Parallel()
 	good, bad := featureUpdate{"group.version", 1, 1}, featureUpdate{"transaction.version", 3, 1}
@@ -57,8 +57,8 @@ func TestM013_all_or_nothing(t *testing.T) {
 	}
 }
 
-// Eligible leader replicas need metadata.version 23, in the state as the request leaves it. Enabling them pins the
-// cluster's min.insync.replicas and removes those of single brokers, in front of the level.
+// ELR requires metadata.version 23, which the same request may set. Enabling it first sets a cluster-wide
+// min.insync.replicas and removes per-broker values.
 func TestM014_eligible_leader_replicas(t *testing.T) {
 	t.Parallel()
 	on := featureUpdate{metadata.FeatureELR, 1, 1}
@@ -96,7 +96,7 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 	if level := r.Records[3].(*metadata.FeatureLevelRecord); level.Name != metadata.FeatureELR || level.FeatureLevel != 1 || !k.c.Image().ELREnabled() {
 		t.Errorf("%+v", level)
 	}
-	// A cluster-wide value that is there stays.
+	// An existing cluster-wide value is kept.
 	k = at(33)
 	k.replay([]metadata.Record{&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas", Value: new("3")}})
 	if r := k.must(k.updateFeatures(1, on)); kinds(r.Records) != "FeatureLevel" {
@@ -156,7 +156,7 @@ func TestKRaftVersionAcceptsItsLevelAndRejectsInvalidUpdates(t *testing.T) {
 	}
 }
 
-// Eligible leader replicas are turned off during an outage: nobody stays eligible, and the partition is led again.
+// Disabling ELR during an outage clears the ELR, and the partition can still elect a leader.
 func TestTurningELROffStrandsNoPartition(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t, "min.insync.replicas=2")

@@ -101,7 +101,7 @@ func registration(id int32, incarnation byte) *kmsg.BrokerRegistrationRequest {
 	for _, f := range metadata.SupportedFeatures() {
 		feature := kmsg.BrokerRegistrationRequestFeature{Name: f.Name, MinSupportedVersion: f.Min, MaxSupportedVersion: f.Max}
 		if f.Name == metadata.FeatureMetadataVersion {
-			req.Features = slices.Insert(req.Features, 0, feature) // tests look for it there
+			req.Features = slices.Insert(req.Features, 0, feature) // tests expect it first
 		} else {
 			req.Features = append(req.Features, feature)
 		}

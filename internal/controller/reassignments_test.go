@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// The table of reassignments: the state after the request, and the in-sync set at which each one ends;
-// cancelling, replacing and listing.
+// Each reassignment has the expected initial state and completes at the expected ISR. Also covers canceling, replacing
+// and listing.
 func TestM052_reassignments(t *testing.T) {
 	t.Parallel()
 	move := func(k *cluster, target ...int32) error {
@@ -34,7 +34,7 @@ func TestM052_reassignments(t *testing.T) {
 	for _, c := range []struct {
 		from, to []int32
 		after    string
-		short    []int32 // an in-sync set that is not enough, nil for none
+		short    []int32 // an ISR that is not enough, nil for none
 		isr      []int32
 		end      string
 		leader   int32
@@ -90,8 +90,8 @@ func TestM052_reassignments(t *testing.T) {
 	}
 }
 
-// The move of a partition without a leader can be cancelled only if a replica of before is eligible: otherwise the only
-// complete copy would be deleted.
+// A leaderless partition's reassignment can be canceled only if an original replica is eligible. Otherwise the only
+// complete log would be deleted.
 func TestCancelKeepsAnEligibleReplica(t *testing.T) {
 	t.Parallel()
 	for eligible, refused := range map[int32]bool{1: false, 2: true} {

@@ -43,8 +43,8 @@ func BenchmarkDecodePartition(b *testing.B) {
 	}
 }
 
-// A cluster of 100,000 partitions: how long an image takes to load from a snapshot and what it holds in memory, and how long
-// 9,000 partitions take that one request makes. The figures are printed; what is checked is that all is there.
+// Logs the load time and memory of a 100,000-partition image, and the time to create 9,000 partitions. Only
+// completeness is asserted.
 func TestHundredThousandPartitions(t *testing.T) {
 	k := newCluster(t)
 	k.start(1, 2, 3)

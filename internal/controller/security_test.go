@@ -24,8 +24,7 @@ func scramDown(user string, mechanism int8) kmsg.AlterUserSCRAMCredentialsReques
 	return kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: user, Mechanism: mechanism}
 }
 
-// SCRAM credentials: each fault with its code, the keys that the record holds, what describing shows, and what a request
-// that names a user twice does.
+// SCRAM credentials: error codes, stored keys, describe results and duplicate users.
 func TestM054_scram_credentials(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -113,9 +112,8 @@ func rule(kind, pattern int8, name, principal, host string, operation, permissio
 		Principal: principal, Host: host, Operation: kmsg.ACLOperation(operation), PermissionType: kmsg.ACLPermissionType(permission)}
 }
 
-// Access rules: each fault, one record per new rule and none for one that is there, what filters match, and a rule that
-// two filters match removed once.
-func TestM054_access_rules(t *testing.T) {
+// ACLs: validation errors, deduplication on create, filter matching, and a single removal when two filters match.
+func TestM054_acls(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	create := func(rules ...kmsg.CreateACLsRequestCreation) Result {
@@ -222,8 +220,7 @@ func TestM054_access_rules(t *testing.T) {
 	}
 }
 
-// Delegation tokens: each fault with its code, the times of a token as it is made, renewed and expired, and the clean-up of
-// those whose time is over.
+// Delegation tokens: error codes, timestamps on create, renew and expire, and removal of expired tokens.
 func TestM054_delegation_tokens(t *testing.T) {
 	t.Parallel()
 	const owner, renewer, hour = "User:owner", "User:renewer", int64(3_600_000)
@@ -312,8 +309,7 @@ func TestM054_delegation_tokens(t *testing.T) {
 	}
 }
 
-// A snapshot of a cluster with quotas, SCRAM credentials, access rules and tokens holds all of them, and loading it gives the
-// same image; so does what is left after some are removed.
+// Quotas, SCRAM credentials, ACLs and tokens round-trip through a snapshot, also after removals.
 func TestM054_snapshot_keeps_all(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t, "delegation.token.secret.key=secret")
@@ -367,9 +363,8 @@ func TestM054_snapshot_keeps_all(t *testing.T) {
 	same("some removed", "ClientQuota ClientQuota AccessControlEntry UserScramCredential DelegationToken DelegationToken")
 }
 
-// The controller mutation quota: a bucket of eleven seconds' worth that may be overdrawn once; strict requests are refused
-// while it is below zero and told for how long, others are done and told to wait; looking only costs as well; each user has
-// a bucket of its own under a quota of all, and the nearest quota counts.
+// The mutation quota has an 11-second burst and can go into debt, which rejects strict requests and throttles others.
+// Validate-only requests count, a default quota is per user, and the most specific quota wins.
 func TestMutationQuota(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -419,7 +414,7 @@ func TestMutationQuota(t *testing.T) {
 	refused, throttle := create(at("u", "c", true), 1000, 1)
 	check("no quota", refused, throttle, 0, 0)
 	quota(1, nil)
-	// As an Apache Kafka did it: 11 - 3 - 3 - 3 - 3 is below zero, so the fifth is refused and a second is to be waited for.
+	// As observed on Apache Kafka: 11 - 4*3 is negative, so the fifth is rejected with a one-second throttle.
 	refused, throttle = create(at("u", "c", true), 3, 5)
 	check("five topics of three", refused, throttle, 1, time.Second)
 	refused, throttle = create(at("v", "c", true), 3, 1)
@@ -469,7 +464,7 @@ func TestMutationQuota(t *testing.T) {
 	check("of another controller", refused, throttle, 0, 0)
 }
 
-// A controller with a vote, or the active one, is not unregistered; one that is not known is said to be so.
+// Unregistering fails for a voter, the active controller and an unknown ID.
 func TestUnregisterController(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// The placement vectors: with the start offsets fixed, brokers and racks are dealt out in stripes.
+// With fixed start indexes, replicas are striped across brokers and racks.
 func TestM046_placement_vectors(t *testing.T) {
 	t.Parallel()
 	type list struct {
@@ -93,8 +93,8 @@ func withReplicas(t kmsg.CreateTopicsRequestTopic, partition int32, replicas ...
 	return t
 }
 
-// Each check of CreateTopics fails alone among good topics, whose records are one batch; what is refused at
-// the door is answered last; ValidateOnly leaves no record.
+// An invalid topic fails alone, and the valid ones form one batch. Duplicate and reserved names come last. ValidateOnly
+// writes nothing.
 func TestM045_create_topics(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -168,7 +168,7 @@ func TestM045_create_topics(t *testing.T) {
 	}
 }
 
-// 10000 records are one batch, one more is refused, and so are 10001 partitions before anything is looked at.
+// 10000 records fit one batch and 10001 are rejected. 10001 partitions are rejected before other validation.
 func TestM047_most_partitions_of_one_request(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -183,7 +183,7 @@ func TestM047_most_partitions_of_one_request(t *testing.T) {
 	}
 }
 
-// DeleteTopics by name and by id, and CreatePartitions, with each of their faults.
+// DeleteTopics (by name and ID) and CreatePartitions, including each error.
 func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -251,7 +251,7 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	}
 }
 
-// ElectLeaders: what needs no election, what cannot have one, preferred and unclean.
+// ElectLeaders handles preferred, unclean, unnecessary and impossible elections.
 func TestM051_elect_leaders(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
@@ -317,7 +317,7 @@ func alterRequest(k *cluster, sender int32, topic kafka.UUID, p *metadata.Partit
 	return req
 }
 
-// The whole table of AlterPartition: each condition with its error, and what an accepted change does to the epochs.
+// AlterPartition returns the expected error for each condition and updates the epochs on success.
 func TestAlterPartitionTable(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)

@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// M-033: of three controllers each that does not lead answers an observer's fetch with 6, or 74 under an older epoch, and
-// names the leader either way; an epoch above is 75, another cluster 104, and a fetch that names none is served.
-func TestM033_who_does_not_lead_names_the_leader(t *testing.T) {
+// M-033: a non-leader returns NOT_LEADER_OR_FOLLOWER, or FENCED_LEADER_EPOCH for an older epoch, with a leader hint. A
+// newer epoch gets UNKNOWN_LEADER_EPOCH and a wrong cluster INCONSISTENT_CLUSTER_ID; a null cluster ID is accepted.
+func TestM033_non_leader_returns_leader_hint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
@@ -48,7 +48,7 @@ func TestM033_who_does_not_lead_names_the_leader(t *testing.T) {
 	})
 }
 
-// createTopic asks one controller for a topic, once.
+// createTopic sends one CreateTopics request to h, without retries.
 func createTopic(ctx context.Context, h *Host, name string) (id kafka.UUID, err error) {
 	reply, err := h.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		req := kmsg.NewPtrCreateTopicsRequest()
@@ -65,9 +65,8 @@ func createTopic(ctx context.Context, h *Host, name string) (id kafka.UUID, err 
 	return created.TopicID, nil
 }
 
-// M-055: the active controller is killed, losing what it had not synced, in the middle of 1000 topic creations by many
-// clients, twice. Each that was answered is there with the id it was told, one that failed may be; nobody is told anything
-// but that this is not the controller any more; no topic is there twice, and one asked for again exists or is made.
+// M-055: the active controller loses power twice during 1000 concurrent topic creations. Acknowledged topics exist with
+// the returned ID, the only error is NOT_CONTROLLER, no topic is duplicated, and retries succeed or find the topic.
 func TestM055_controller_killed_amid_creations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
@@ -152,7 +151,7 @@ func TestM055_controller_killed_amid_creations(t *testing.T) {
 	})
 }
 
-// current is the host that leads, or any while none does: where a client goes that has just been told nothing else.
+// current returns the leader, or any host if there is none.
 func (tc *testCluster) current() (id int32, h *Host) {
 	tc.network.mu.Lock()
 	defer tc.network.mu.Unlock()
@@ -164,8 +163,8 @@ func (tc *testCluster) current() (id int32, h *Host) {
 	return id, h
 }
 
-// M-053 with three controllers: brokers get blocks of producer ids while the active controller is killed again and again, with
-// what it had not synced; no id is in two blocks, each block is a thousand, and the numbers only rise.
+// M-053 with three controllers: across repeated power losses of the active controller, producer ID blocks have 1000
+// IDs, increase and never overlap.
 func TestM053_producer_ids_over_failovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})

@@ -26,10 +26,10 @@ type memNetwork struct {
 	mu    sync.Mutex
 	hosts map[int32]*Host
 	cut   map[int32]bool
-	// loseSnapshots is how many messages with a snapshot get lost yet; the sender is told.
+	// loseSnapshots is the number of snapshot messages left to drop. The sender is notified.
 	loseSnapshots int
-	// loseTaken is how many voters' words that they have taken a snapshot over get lost yet; nobody is told. taken are
-	// the voters that have got one meanwhile.
+	// loseTaken is the number of snapshot acknowledgements left to drop silently. taken holds the voters that received
+	// a snapshot.
 	loseTaken int
 	taken     map[int32]bool
 	wg        sync.WaitGroup
@@ -171,7 +171,7 @@ func (tc *testCluster) leader(not ...int32) (int32, *Host) {
 	return 0, nil
 }
 
-// change sets a config value through whoever leads, asking again until it is answered.
+// change sets a config value on the leader, retrying until it succeeds.
 func (tc *testCluster) change(topic, value string) {
 	for range 100 {
 		_, h := tc.leader()
@@ -208,8 +208,7 @@ func (tc *testCluster) agree() {
 	tc.t.Fatal("the hosts do not agree within a minute")
 }
 
-// DescribeQuorum of a leader says when each voter was last heard and last had everything: of one that is cut off the times
-// stand still, those of the others move on.
+// DescribeQuorum's last-fetch and last-caught-up times advance for all voters except a partitioned one.
 func TestVotersTimesAreDescribed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
@@ -258,8 +257,8 @@ func TestVotersTimesAreDescribed(t *testing.T) {
 	})
 }
 
-// Three hosts: the leader is killed again and again, each time another takes over, everything answered is there, and
-// in the end all have one image. The killed one catches up, by snapshot where the log is gone.
+// Repeatedly killing the leader of three hosts loses no acknowledged change. Restarted hosts catch up, by snapshot if
+// needed, to the same image.
 func TestHostsSurviveTheirLeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000}})
@@ -327,9 +326,8 @@ func TestLostSnapshotIsSentAgain(t *testing.T) {
 	})
 }
 
-// A voter whose word that it has taken a snapshot over gets lost on the way goes on all the same: raft sends it nothing else
-// before it hears of it, and whoever carried the snapshot knows that it has arrived.
-func TestVoterGoesOnAfterASnapshotThatNobodyHeardOf(t *testing.T) {
+// Replication resumes if a voter's snapshot acknowledgement is lost, because the transport reports the delivery.
+func TestReplicationResumesAfterLostSnapshotAck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{SegmentBytes: 1 << 13, Snapshots: SnapshotRules{BytesBetween: 2000, RetentionBytes: 4000}})
 		defer tc.close()
@@ -360,8 +358,8 @@ func TestVoterGoesOnAfterASnapshotThatNobodyHeardOf(t *testing.T) {
 	})
 }
 
-// A leader that is cut off answers ErrNotController to whoever waits, forgets what was not committed, and follows the
-// next leader once it can.
+// A partitioned leader fails pending requests with ErrNotController, reverts uncommitted changes and later follows the
+// new leader.
 func TestHostRevertsWhenDeposed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
@@ -405,7 +403,7 @@ func TestHostRevertsWhenDeposed(t *testing.T) {
 			}
 			<-time.After(50 * time.Millisecond)
 		}
-		synctest.Wait() // who waited is answered a moment before the status says so
+		synctest.Wait() // requests fail just before the status is published
 		req := fetchRequest(17, old.Status().LeaderEpoch, 0, 0)
 		if p := fetchOne(t, old, req); p.ErrorCode != 6 {
 			t.Errorf("a follower answers a fetch with %d", p.ErrorCode)
@@ -418,8 +416,8 @@ func TestHostRevertsWhenDeposed(t *testing.T) {
 	})
 }
 
-// One message deposes the leader, replaces its uncommitted entries and commits the replacements at the same offsets:
-// whoever waited gets ErrNotController, and the controller has what the new leader wrote, not what it had made itself.
+// One message deposes the leader, replaces its uncommitted entries and commits them. Pending requests get
+// ErrNotController, and the image has the new leader's records.
 func TestHostDeposedByCommittedEntries(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -462,7 +460,7 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 			ResourceType: metadata.ResourceTopic, ResourceName: "a", Name: "retention.ms", Value: new("lost"),
 		}}}, nil
 	})
-	// A request that only asks saw that change, and waits for it.
+	// A read that saw the uncommitted change waits for it.
 	reader := newRequest(t.Context(), func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
 		return controller.Result{Reply: configOf(c.Image(), "a")}, nil
 	})
@@ -506,9 +504,8 @@ func TestHostDeposedByCommittedEntries(t *testing.T) {
 	}
 }
 
-// A request without records is answered only when a majority has said, after it was computed, that it follows this leader:
-// another may lead already, and may have changed what this one knows.
-func TestHostAnswersWithoutRecordsWhenAMajorityFollows(t *testing.T) {
+// A read completes only after a majority confirms leadership, since a newer leader may have changed the metadata.
+func TestReadWaitsForLeadershipConfirmation(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatTest(t, fs, testVoter(1), testVoters(1, 2, 3))
@@ -557,7 +554,7 @@ func TestHostAnswersWithoutRecordsWhenAMajorityFollows(t *testing.T) {
 	if answered(first) || answered(second) {
 		t.Fatal("answered before anybody else was asked")
 	}
-	step(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), Term: new(uint64(1)), Context: []byte{0: 1, 7: 0}}) // raft's first question
+	step(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), Term: new(uint64(1)), Context: []byte{0: 1, 7: 0}}) // the first ReadIndex context
 	if !answered(first) || first.reply != "known" || first.err != nil {
 		t.Errorf("a majority follows, and the answer is %v, %v", first.reply, first.err)
 	}
@@ -570,7 +567,7 @@ func TestHostAnswersWithoutRecordsWhenAMajorityFollows(t *testing.T) {
 	}
 }
 
-// A lone voter whose log holds a membership change leads at once after a restart, be it known as committed or not.
+// A sole voter leads immediately after a restart, whether or not its last voter change is known to be committed.
 func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -598,7 +595,7 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 		}
 		killed := fs.CrashClone(vfs.LoseUnsynced, 1)
 		closeHost(t, h)
-		// One of several voters could not commit the change again by itself: it has to remember.
+		// The commit must be persisted: in a larger quorum, the voter could not recommit the change alone.
 		store := h.core.node.store
 		if kept, err := readState(killed, store.dir, h.core.o.Identity); err != nil || kept.commit < store.changed {
 			t.Errorf("after a loss of power index %d is known as committed, the voters changed at %d: %v", kept.commit, store.changed, err)
@@ -617,9 +614,9 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 	})
 }
 
-// A voter that missed a change of the voters hears a leader or candidate that it does not know, if that one knows it; a
-// stranger's vote, or another cluster, it does not.
-func TestVoterHearsALeaderThatWasAddedMeanwhile(t *testing.T) {
+// A voter that missed a voter change admits an unknown leader or candidate that addresses it, but not an unknown
+// voter's vote or another cluster.
+func TestVoterAdmitsNewlyAddedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
 		formatHost(t, fs)

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// formers are voters of a quorum that is being formed, each with what it has heard, and no network between them.
+// formers returns an unconnected Formation for each ID.
 func formers(ids ...int32) map[int32]*Formation {
 	all := map[int32]*Formation{}
 	for _, id := range ids {
@@ -22,14 +22,14 @@ func former(self Voter, ids ...int32) *Formation {
 	return NewFormation(func() Voter { return self }, ids)
 }
 
-// tell lets one hear what another states now.
+// deliver passes one Formation's current statement to another.
 func tell(to, from *Formation) {
 	self := from.self()
 	to.Heard(identityOf(self), from.Statement())
 }
 
-// A voter agrees to a set only when every other has stated the same whole one: each must have heard of all.
-func TestFormationWaitsForEveryVotersWord(t *testing.T) {
+// A voter agrees only when all others report the same complete voter set.
+func TestFormationWaitsForAllStatements(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	tell(f[1], f[2])
@@ -56,8 +56,8 @@ func TestFormationWaitsForEveryVotersWord(t *testing.T) {
 	}
 }
 
-// What one has written the others take over, also when the third is gone again: from then on a majority is enough.
-func TestFormationFollowsWhoHasWritten(t *testing.T) {
+// A persisted voter set is adopted even if the third voter is down.
+func TestFormationAdoptsPersistedSet(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	f[1].result, f[1].written = testVoters(1, 2, 3), true
@@ -67,8 +67,8 @@ func TestFormationFollowsWhoHasWritten(t *testing.T) {
 	}
 }
 
-// A disk that is emptied while the quorum forms never ends up in two sets: who has agreed keeps its word, so the new
-// directory finds somebody who does not state it.
+// Wiping a disk during formation cannot produce two voter sets, because a voter that has agreed keeps reporting its
+// set.
 func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
@@ -104,12 +104,12 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 	if f[2].agreed() != nil || f[3].agreed() != nil {
 		t.Errorf("voter 2 agrees on %q, voter 3 on %q, voter 1 has %q", members(f[2].agreed()), members(f[3].agreed()), members(f[1].result))
 	}
-	// What is heard late of the old directory is not believed.
+	// A delayed statement from the old directory is ignored.
 	tell(f[2], late)
 	if got := f[2].voters[3].voter.VoterDirectoryID; got != emptied.VoterDirectoryID {
 		t.Errorf("voter 2 believes in directory %s of voter 3 again", got)
 	}
-	// And when voter 1 has written, the new disk is told so.
+	// Once voter 1 has persisted its set, the new directory is rejected.
 	f[1].written = true
 	tell(f[3], f[1])
 	var refused *EmptiedDiskError
@@ -118,8 +118,8 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 	}
 }
 
-// Who is not listed, or speaks for somebody else, is not heard.
-func TestFormationHearsOnlyItsVoters(t *testing.T) {
+// Statements from unlisted nodes, or with a mismatched identity, are ignored.
+func TestFormationIgnoresUnlistedNodes(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	stranger := former(testVoter(4), 4)
@@ -131,8 +131,7 @@ func TestFormationHearsOnlyItsVoters(t *testing.T) {
 	}
 }
 
-// A directory is marked before its quorum is there, and the mark is gone afterwards; one that has neither mark nor state
-// was emptied, and is not formed again.
+// The marker exists only until the quorum is formed. A directory with neither marker nor state does not form again.
 func TestFormingMark(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -155,16 +154,16 @@ func TestFormingMark(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The process ended here: the next one takes the mark back.
+	// After a crash here, the next start removes the marker.
 	state(false)
 	if _, err := fs.Stat(partitionDir(metaDir) + "/" + formingName); err == nil {
 		t.Error("the mark is still there")
 	}
 }
 
-// A controller without a vote, or one whose statement cannot be read, has formed no quorum that a disk could be missing
-// from: it is waited for. To be refused costs a voter its vote for good.
-func TestFormationIsNotRefusedByWhoHasFormedNone(t *testing.T) {
+// An empty or undecodable voter set makes a peer wait instead of failing, since a rejection would permanently cost it
+// its vote.
+func TestFormationIgnoresEmptyVoterSet(t *testing.T) {
 	t.Parallel()
 	for _, stated := range [][]byte{nil, encodeVoters(nil), {1, 2, 3}} {
 		f := formers(1, 2)[1]
@@ -176,8 +175,8 @@ func TestFormationIsNotRefusedByWhoHasFormedNone(t *testing.T) {
 	}
 }
 
-// Voters that know of each other and not of the third form nothing without it, however often they hear each other.
-func TestFormationOfSomeIsNone(t *testing.T) {
+// Two of three voters never form a quorum without the third.
+func TestFormationRequiresAllVoters(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	for range 3 {

@@ -16,9 +16,9 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A full disk makes the active controller wait, and go on when there is room: the request that waited is answered, and
-// nothing of it was written twice. One that is closed meanwhile ends.
-func TestHostWaitsForRoom(t *testing.T) {
+// On a full disk, the active controller blocks and then completes the request exactly once when space is freed. Close
+// interrupts the wait.
+func TestHostWaitsForDiskSpace(t *testing.T) {
 	t.Parallel()
 	waiting := func() (*Host, *vfs.Fault, chan error) {
 		disk := vfs.NewFault(vfs.NewMem())
@@ -53,8 +53,8 @@ func TestHostWaitsForRoom(t *testing.T) {
 	}
 }
 
-// On a full disk a change ends when whoever asked for it waits no longer, and says why; what waits behind it unasked for is
-// not carried out later, and whoever can make room is told once.
+// On a full disk, a request fails at its deadline with the cause, expired requests are not applied later, and
+// OnDiskFull is called once.
 func TestHostOnAFullDiskEndsRequestsInTime(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
@@ -86,8 +86,8 @@ func TestHostOnAFullDiskEndsRequestsInTime(t *testing.T) {
 	closeHost(t, h)
 }
 
-// On a full disk the host takes no messages, and nobody waits longer than whoever sent them: connections are given up and
-// made again, and what they had brought must not pile up for as long as the disk is full.
+// On a full disk, Receive returns when the sender's context ends, so messages from retried connections do not
+// accumulate.
 func TestMessagesDoNotPileUpOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
@@ -109,9 +109,8 @@ func TestMessagesDoNotPileUpOnAFullDisk(t *testing.T) {
 	closeHost(t, h)
 }
 
-// A follower whose disk is full waits for room too, and takes what the leader sends when there is some: its process, which
-// may be a broker as well, goes on.
-func TestFollowerWaitsForRoom(t *testing.T) {
+// A follower with a full disk waits and then catches up instead of exiting, since its process may also be a broker.
+func TestFollowerWaitsForDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
 	formatTest(t, disk, testVoter(1), testVoters(1, 2, 3))
@@ -149,8 +148,7 @@ func TestFollowerWaitsForRoom(t *testing.T) {
 	closeHost(t, h)
 }
 
-// A snapshot that could not be written because the disk is full is tried again after a while, not at once and without end,
-// also when it is due because a voter was added or removed.
+// A snapshot that fails on a full disk is retried after a delay, even if a voter change made it due.
 func TestFailedSnapshotPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewFault(vfs.NewMem())
@@ -188,8 +186,7 @@ func TestFailedSnapshotPauses(t *testing.T) {
 	})
 }
 
-// While there is no snapshot yet with a voter that was added, none is offered: a new voter has its membership from the
-// snapshot it is sent, and would not find itself in an older one.
+// No snapshot is offered until one includes the newly added voter, which learns its membership from it.
 func TestNoSnapshotIsOfferedWithoutTheNewMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := vfs.NewFault(vfs.NewMem())

@@ -132,7 +132,7 @@ func sameImage(t testing.TB, a, b *metadata.Image) {
 	}
 }
 
-// M-005: the log of a fresh node begins with LeaderChange of nobody, then the bootstrap transaction, in that order.
+// M-005: a new log starts with a LeaderChange for leader -1, followed by the bootstrap transaction.
 func TestM005_fresh_log(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -199,7 +199,7 @@ func TestM006_snapshot_equals_log(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The rest of the log on top of it.
+	// Replay the rest of the log on top of the snapshot.
 	s, err := openTest(fs, testVoter(1))
 	if err != nil {
 		t.Fatal(err)
@@ -322,8 +322,8 @@ func entriesOf(t testing.TB, fs vfs.FS) []os.DirEntry {
 	return entries
 }
 
-// M-008: whatever file operation is the last before a kill, also in the middle of a snapshot, the node starts again,
-// half files go, and nothing that was answered is lost.
+// M-008: after a kill at any file operation, including during a snapshot, the node restarts, removes partial files and
+// has every acknowledged change.
 func TestM008_kill_at_every_operation(t *testing.T) {
 	t.Parallel()
 	rules := Config{Snapshots: SnapshotRules{BytesBetween: 600, RetentionBytes: 2000}}
@@ -367,12 +367,12 @@ func TestM008_kill_at_every_operation(t *testing.T) {
 	}
 }
 
-// later says whether a written value may be of a later, unanswered request than another.
+// later reports whether got may come from an unacknowledged request after the acknowledged one.
 func later(got, answered string) bool {
 	return len(got) >= len(answered) && got > answered || len(got) > len(answered)
 }
 
-// M-008: a log that is behind its snapshot starts over there; one that lost more than that is refused.
+// M-008: a log that is behind its snapshot starts over there; one that lost more than that is rejected.
 func TestM008_snapshot_ahead_of_the_log(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -463,7 +463,7 @@ func TestM009_epoch_never_falls(t *testing.T) {
 	}
 }
 
-// M-020: a request is told the offset its first record gets, with others in the same write before it.
+// M-020: each request in a batch receives the correct offset for its first record.
 func TestM020_next_offset_is_where_records_land(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -512,7 +512,7 @@ func TestHostGroupsWrites(t *testing.T) {
 		formatHost(t, disk)
 		h := startHost(t, disk, Config{})
 		defer closeHost(t, h)
-		// The loop stands still while the requests arrive.
+		// Block the event loop while the requests arrive.
 		hold := make(chan struct{})
 		if err := h.post(func() error { <-hold; return nil }); err != nil {
 			t.Fatal(err)
@@ -541,8 +541,8 @@ func TestHostGroupsWrites(t *testing.T) {
 	})
 }
 
-// A voter whose disk is empty, another's, or another cluster's, is refused, and formatting twice is.
-func TestHostRefusesForeignDisks(t *testing.T) {
+// Open rejects an empty directory or one of another node or cluster, and Format rejects a formatted one.
+func TestHostRejectsForeignDisks(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	if err := fs.MkdirAll(testDir, 0o755); err != nil {
@@ -598,7 +598,7 @@ func TestHostRefusesForeignDisks(t *testing.T) {
 	}
 }
 
-// A disk that fails stops the host with the reason, and those who wait are told.
+// A disk failure stops the host with the cause and fails the pending requests.
 func TestHostStopsWhenItsDiskFails(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
@@ -639,8 +639,8 @@ func TestHostSurvivesAPanickingRequest(t *testing.T) {
 	}
 }
 
-// A request that is refused, by the controller or for records that fit no batch, changes nothing and is told why.
-func TestHostRefusals(t *testing.T) {
+// A request that the controller rejects, or whose records exceed a batch, returns the error and changes nothing.
+func TestHostRejections(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -698,7 +698,7 @@ func TestHostClosesUnstarted(t *testing.T) {
 	closeHost(t, startHost(t, fs, Config{}))
 }
 
-// A disk whose log can no longer be read stops the host with the reason; it does not take the process along.
+// An unreadable log stops the host with an error instead of a panic.
 func TestHostStopsWhenItsLogCannotBeRead(t *testing.T) {
 	t.Parallel()
 	disk := vfs.NewFault(vfs.NewMem())
@@ -716,8 +716,7 @@ func TestHostStopsWhenItsLogCannotBeRead(t *testing.T) {
 	}
 }
 
-// A directory that is taken away under a voter, whose open files go on being written, stops the host within seconds, and the
-// error names it.
+// Removing a running voter's directory stops the host within seconds, with an error that names the directory.
 func TestHostStopsWhenItsDirectoryIsGone(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -774,7 +773,7 @@ func TestHostOnARealDisk(t *testing.T) {
 	}
 }
 
-// Records that must stand or fall together are one batch, however many they are, and refused if they cannot be one.
+// Atomic records are written as one batch regardless of their count, and are rejected if too large.
 func TestAtomicRecordsAreOneBatch(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()

@@ -115,7 +115,7 @@ func sameEntry(a, b *pb.Entry) bool {
 	return a.GetIndex() == b.GetIndex() && a.GetTerm() == b.GetTerm() && a.GetType() == b.GetType() && bytes.Equal(a.GetData(), b.GetData())
 }
 
-// mappingModel is what a storage should hold: all entries ever, as they stand now, and how much of them.
+// mappingModel is the reference model of a storage's entries and positions.
 type mappingModel struct {
 	entries  []*pb.Entry // entries[i] has index i+2
 	ends     []position  // after entries[i]
@@ -134,7 +134,7 @@ func (m *mappingModel) place(index uint64) position {
 	return m.ends[index-2]
 }
 
-// replace puts entries behind the ones before the first's index, working out their places on its own.
+// replace overwrites the log from the first entry's index on, computing positions independently.
 func (m *mappingModel) replace(t *rapid.T, entries []*pb.Entry) {
 	keep := entries[0].GetIndex() - 2
 	m.entries, m.ends = append([]*pb.Entry(nil), m.entries[:keep]...), append([]position(nil), m.ends[:keep]...)
@@ -151,13 +151,13 @@ func (m *mappingModel) replace(t *rapid.T, entries []*pb.Entry) {
 	}
 }
 
-// holds says whether the log ends with exactly these entries.
+// holds reports whether the log ends with exactly these entries.
 func (m *mappingModel) holds(s *storage, entries []*pb.Entry) bool {
 	got, err := s.Entries(entries[0].GetIndex(), s.runs.lastIndex()+1, 1<<30)
 	return err == nil && slices.EqualFunc(got, entries, sameEntry)
 }
 
-// check compares all that raft can ask a storage with the model.
+// check compares every raft.Storage method with the model.
 func (m *mappingModel) check(t *rapid.T, s *storage) {
 	first, _ := s.FirstIndex()
 	last, _ := s.LastIndex()
@@ -170,7 +170,7 @@ func (m *mappingModel) check(t *rapid.T, s *storage) {
 		}
 	}
 	for _, drop := range []bool{false, true} {
-		if drop { // read the log itself, not what is kept of it in memory
+		if drop { // bypass the in-memory cache
 			s.recent, s.recentSize = nil, 0
 		}
 		if first > last {
@@ -211,9 +211,8 @@ func logBytes(t interface{ Fatal(...any) }, s *storage, from int64) []byte {
 
 var errPulled = errors.New("plug pulled")
 
-// Whatever raft stores comes back byte for byte, at offsets that follow from the entries alone: through random data,
-// empty entries and membership changes in mid-term, conflicts that cut the log, snapshots, and a crash at any file
-// operation with any loss of what was not synced.
+// Entries round-trip exactly, at deterministic offsets, across random data, empty entries, voter changes, truncations,
+// snapshots and crashes at any file operation.
 func TestRaftMappingProperty(t *testing.T) {
 	t.Parallel()
 	self := testVoter(1)
@@ -227,8 +226,8 @@ func TestRaftMappingProperty(t *testing.T) {
 		}
 		m := &mappingModel{base: position{Index: 1}, snapshot: position{Index: 1}, commit: 1}
 
-		// attempt runs f, perhaps with the plug pulled at one of its file operations. It says whether f was done; if
-		// not, the storage was opened again on what the crash left.
+		// attempt runs f, possibly crashing at one file operation, and reports whether it completed. After a crash it
+		// reopens the storage.
 		attempt := func(t *rapid.T, f func() error) bool {
 			pull := rapid.IntRange(-8, 12).Draw(t, "pull the plug at")
 			if pull >= 0 {
@@ -242,7 +241,7 @@ func TestRaftMappingProperty(t *testing.T) {
 				return true
 			}
 			loss := rapid.SampledFrom([]vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced, vfs.LoseSome}).Draw(t, "loss")
-			if loss != vfs.LoseNothing { // else what is not synced stays so: the next loss may take it
+			if loss != vfs.LoseNothing { // otherwise unsynced data stays at risk in the next crash
 				mem = mem.CrashClone(loss, rapid.Uint64().Draw(t, "seed"))
 			}
 			disk = vfs.NewFault(mem)
@@ -253,7 +252,7 @@ func TestRaftMappingProperty(t *testing.T) {
 			s = opened
 			return err == nil
 		}
-		// hard checks what a crash must not take back, and follows what it may have let through.
+		// hard checks that the hard state did not regress, and updates the model with any writes that survived.
 		hard := func(t *rapid.T, done bool, term, commit uint64) {
 			if s.state.term != m.term && s.state.term != term || done && s.state.term != term {
 				t.Fatalf("term is %d after saving %d over %d (done: %v)", s.state.term, term, m.term, done)
@@ -285,7 +284,8 @@ func TestRaftMappingProperty(t *testing.T) {
 				if done {
 					m.replace(t, entries)
 				} else {
-					// The old log cut anywhere from the first new index on, or a beginning of the new entries there.
+					// The log holds either a prefix of the old entries, or a prefix of the new ones from their first
+					// index.
 					last := s.runs.lastIndex()
 					if last < from-1 {
 						t.Fatalf("crash while appending from %d left the log at %d", from, last)
@@ -317,7 +317,7 @@ func TestRaftMappingProperty(t *testing.T) {
 					t.Skip("nothing new is committed")
 				}
 				at := m.place(rapid.Uint64Range(m.snapshot.Index+1, m.commit).Draw(t, "at"))
-				// A restart may have forgotten how far was committed; raft would have said so again by now.
+				// A restart may lose the commit index, which raft would have restored by now.
 				s.state.commit = m.commit
 				membership := &pb.ConfState{Voters: []uint64{rapid.Uint64().Draw(t, "member")}}
 				done := attempt(t, func() error {
@@ -365,7 +365,7 @@ func TestRaftMappingProperty(t *testing.T) {
 			},
 		})
 
-		// Another voter that is given the same entries, in other portions, has the same bytes at the same offsets.
+		// Another voter that gets the same entries in different groupings has identical bytes and offsets.
 		other := vfs.NewMem()
 		formatTest(t, other, testVoter(2), testVoters(1, 2, 3))
 		o, err := openTest(other, testVoter(2))
@@ -385,7 +385,7 @@ func TestRaftMappingProperty(t *testing.T) {
 	})
 }
 
-// M-001: what raft's empty entry and a membership change become is a LeaderChange of nobody and a Voters record.
+// M-001: an empty entry is stored as a LeaderChange for leader -1, and a membership change as a Voters record.
 func TestM001_control_records_of_entries(t *testing.T) {
 	t.Parallel()
 	empty := &pb.Entry{Term: new(uint64(1)), Index: new(uint64(2))}
@@ -414,7 +414,7 @@ func TestM001_control_records_of_entries(t *testing.T) {
 	}
 }
 
-// Bytes that no voter wrote are refused as entries, whatever they are, and nothing panics.
+// Invalid entries are rejected without a panic.
 func FuzzDecodeEntry(f *testing.F) {
 	f.Add([]byte(controlBatch(0, 1, 0, leaderChange(raftTag([]byte{2, 1, 2, 3})))))
 	f.Add([]byte(controlBatch(0, 1, 0, &metadata.Voters{Voters: testVoters(1, 2)})))
@@ -445,8 +445,8 @@ func saveEntries(t testing.TB, s *storage, term uint64, list ...mappingEntry) {
 	}
 }
 
-// Whatever another voter sends that could not be stored is refused before raft takes it, and proposals always are.
-func TestMessagesThatCannotBeStoredAreRefused(t *testing.T) {
+// Proposals and messages that could not be stored are dropped before raft sees them.
+func TestMessagesThatCannotBeStoredAreRejected(t *testing.T) {
 	t.Parallel()
 	good := record.NewBuilder(record.BuilderOptions{})
 	if err := good.Append(1, nil, []byte("record"), nil); err != nil {
@@ -509,7 +509,7 @@ func TestVoteAloneIsWritten(t *testing.T) {
 	}
 }
 
-// Entries that would replace committed ones are refused, and the log stays as it is.
+// Entries that would replace committed ones are rejected, and the log stays as it is.
 func TestCommittedEntriesAreNotReplaced(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -529,8 +529,7 @@ func TestCommittedEntriesAreNotReplaced(t *testing.T) {
 	}
 }
 
-// What a killed process had written and not synced is synced when the log opens: raft tells the others how far this
-// log reaches without writing anything more.
+// Opening the log syncs entries left unsynced by a kill, because raft acknowledges them without another write.
 func TestUnsyncedEntriesAreSyncedAtOpen(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -543,7 +542,7 @@ func TestUnsyncedEntriesAreSyncedAtOpen(t *testing.T) {
 	if err := s.append([]*pb.Entry{{Index: new(uint64(3)), Term: new(uint64(1))}}); err != nil {
 		t.Fatal(err)
 	}
-	again, err := openTest(fs, testVoter(1)) // the kernel has what the first one wrote
+	again, err := openTest(fs, testVoter(1)) // the first instance's writes are in the page cache
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -559,9 +558,8 @@ func TestUnsyncedEntriesAreSyncedAtOpen(t *testing.T) {
 	}
 }
 
-// An append that rolled, of which a crash lost the end of one segment but not the next: nothing of it was ever
-// acknowledged, and the log ends before the gap.
-func TestGapLeftByACrashIsCut(t *testing.T) {
+// If a crash during a segment roll leaves a gap, the log is truncated before it. That append was never acknowledged.
+func TestGapLeftByACrashIsTruncated(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatTest(t, fs, testVoter(1), testVoters(1))

@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// A leader's process that is killed may close a connection before its listener, so that the next one is let in and ended
-// too: its followers look until it refuses, and do not wait for an election timeout.
-func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
+// A killed leader may briefly accept new connections. Followers keep probing until they get ECONNREFUSED, and skip the
+// election timeout.
+func TestExitingLeaderIsProbedUntilConnectionRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
@@ -47,8 +47,8 @@ func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
 	})
 }
 
-// Only a controller whose voters are all strangers, by node and directory, is taken for one of another quorum.
-func TestWhoIsOfAnotherQuorum(t *testing.T) {
+// A controller belongs to another quorum only if its voter set is disjoint by node and directory ID.
+func TestCheckSameQuorum(t *testing.T) {
 	t.Parallel()
 	namesake := testVoter(1)
 	namesake.VoterDirectoryID[1]++

@@ -33,7 +33,7 @@ func fetchRequest(version int16, leaderEpoch int32, offset int64, lastEpoch int3
 	return req
 }
 
-// fetchOne fetches and returns the partition's answer, which must be there.
+// fetchOne fetches and returns the partition's response, which must be there.
 func fetchOne(t testing.TB, h *Host, req *kmsg.FetchRequest) kmsg.FetchResponseTopicPartition {
 	t.Helper()
 	resp := h.Fetch(t.Context(), req, "CONTROLLER")
@@ -43,8 +43,8 @@ func fetchOne(t testing.TB, h *Host, req *kmsg.FetchRequest) kmsg.FetchResponseT
 	return resp.Topics[0].Partitions[0]
 }
 
-// M-032: an observer that knows nothing asks under epoch 0 and gets 74 with the leader; from version 17 on also its
-// endpoint.
+// M-032: a new observer fetches with epoch 0 and gets FENCED_LEADER_EPOCH with the leader's ID and, from version 17,
+// its endpoint.
 func TestM032_fresh_observer_learns_the_leader(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -64,7 +64,8 @@ func TestM032_fresh_observer_learns_the_leader(t *testing.T) {
 	}
 }
 
-// M-033, M-034: requests that cannot be: 42 at the level it belongs to, 104, 75; a null cluster id is served.
+// M-033, M-034: bad requests get INVALID_REQUEST at the right level, INCONSISTENT_CLUSTER_ID or UNKNOWN_LEADER_EPOCH. A
+// null cluster ID is accepted.
 func TestM034_bad_requests(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -131,8 +132,8 @@ func TestM035_fetch_from_zero(t *testing.T) {
 	}
 }
 
-// M-036: the table of a leader's answers, on epochs {1:0, 2:50, 4:95}, oldest snapshot (60, 2), end offset 100.
-func TestM036_answers_by_epoch_and_offset(t *testing.T) {
+// M-036: the table of a leader's responses, on epochs {1:0, 2:50, 4:95}, oldest snapshot (60, 2), end offset 100.
+func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 	t.Parallel()
 	cache := epoch.Cache{}
 	for _, e := range []epoch.Entry{{Epoch: 1, StartOffset: 0}, {Epoch: 2, StartOffset: 50}, {Epoch: 4, StartOffset: 95}} {
@@ -166,15 +167,15 @@ func TestM036_answers_by_epoch_and_offset(t *testing.T) {
 			}
 		}
 	}
-	// A log that holds nothing but a snapshot serves whoever has that.
+	// An empty log accepts a fetch at its snapshot's end.
 	empty := logShape{logStart: 60, end: 60, snapshots: []SnapshotID{{60, 2}}}
 	if v := empty.judge(fetchPoint{60, 2}); v.snapshot != nil || v.diverging != nil {
 		t.Errorf("the snapshot's own end: %+v", v)
 	}
 }
 
-// M-037: an idle poll is answered empty after 500 ms, a NoOp wakes it, and a version 18 fetcher with an old high
-// watermark is answered at once.
+// M-037: an idle fetch returns empty after 500 ms, a NoOpRecord wakes it, and a version 18 fetch with a stale high
+// watermark returns immediately.
 func TestM037_long_poll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -216,7 +217,7 @@ func TestM037_long_poll(t *testing.T) {
 	})
 }
 
-// A fetch that waits when the node stops is told 8, and one under an epoch that ends 6.
+// A delayed fetch gets BROKER_NOT_AVAILABLE on shutdown, and NOT_LEADER_OR_FOLLOWER when its epoch ends.
 func TestFetchWokenByShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -238,7 +239,8 @@ func TestFetchWokenByShutdown(t *testing.T) {
 	})
 }
 
-// M-038: FetchSnapshot in pieces of 7 bytes gives the file; 98, 99, 3, 104 and the epochs' errors; (0, 0) is no snapshot.
+// M-038: FetchSnapshot returns the file in 7-byte chunks. It rejects a bad snapshot ID (including 0-0), position,
+// partition, cluster or epoch.
 func TestM038_fetch_snapshot(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
@@ -325,7 +327,7 @@ func TestM039_observer_from_nothing(t *testing.T) {
 			m = newMachine(newTestController(fs), nil, 0, quiet)
 			err := m.load(fs, testDir, position{EndOffset: p.SnapshotID.EndOffset, Term: uint64(p.SnapshotID.Epoch)})
 			if errors.Is(err, iofs.ErrNotExist) {
-				continue // a newer one has taken its place
+				continue // replaced by a newer snapshot
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -334,7 +336,7 @@ func TestM039_observer_from_nothing(t *testing.T) {
 			continue
 		}
 		if p.ErrorCode == 0 && loaded && p.HighWatermark <= m.replayed {
-			continue // the image is there a moment before the high watermark is told
+			continue // the image is published just before the high watermark
 		}
 		if p.ErrorCode != 0 || len(p.RecordBatches) == 0 || !loaded {
 			t.Fatalf("fetch at %d: %+v", m.replayed, p)
@@ -353,7 +355,8 @@ func TestM039_observer_from_nothing(t *testing.T) {
 	sameImage(t, m.controller.Image(), want)
 }
 
-// DescribeQuorum lists the leader and its observers, who vanish after five minutes of silence; other partitions get 3.
+// DescribeQuorum lists the leader and observers, which expire after five minutes. Other partitions get
+// UNKNOWN_TOPIC_OR_PARTITION.
 func TestDescribeQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
@@ -383,7 +386,7 @@ func TestDescribeQuorum(t *testing.T) {
 			}
 			return resp
 		}
-		// A request about anything else too is not answered.
+		// A request that names any other partition fails entirely.
 		for _, names := range [][]string{{"a"}, {kafka.MetadataTopic, "a"}, {kafka.MetadataTopic, kafka.MetadataTopic}} {
 			resp := ask(names...)
 			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 || p.ErrorCode != 3 || p.ErrorMessage == nil || *p.ErrorMessage == "" || p.LeaderID != 0 || p.HighWatermark != 0 || len(p.CurrentVoters) != 0 {

@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The table of runs answers as a plain list of entries does, through appends, cuts at either end and resets.
+// runs matches a plain list of entries across appends, truncations at either end and resets.
 func TestRunsAgreeWithAPlainList(t *testing.T) {
 	t.Parallel()
 	type entry struct {

@@ -15,8 +15,8 @@ import (
 
 const kafkaLog = "../../test/reference/testdata/kafka-4.4.0/datadir/__cluster_metadata-0"
 
-// M-005, M-010: a metadata log that Apache Kafka wrote replays to the image of the snapshot that Kafka took of it, and
-// its bootstrap checkpoint says what our nodes begin with.
+// M-005, M-010: a metadata log written by Apache Kafka replays to the image in Kafka's snapshot, and its bootstrap
+// checkpoint is readable.
 func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	t.Parallel()
 	fs := vfs.OS()
@@ -53,7 +53,7 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	}
 	sameImage(t, m.controller.Image(), snapshot)
 
-	// What we write of that image loads to the same image.
+	// Our snapshot of that image round-trips.
 	mem := vfs.NewMem()
 	values, err := snapshot.Encoded()
 	if err != nil {
@@ -88,8 +88,8 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	}
 }
 
-// A leader's snapshot is taken over whole or not at all, whichever file operation is the last before a crash, and
-// nothing of the log it replaces comes back, though that was longer.
+// Installing a snapshot is atomic under a crash at any file operation, and no entries of the longer, replaced log
+// reappear.
 func TestSnapshotInstallIsAtomic(t *testing.T) {
 	t.Parallel()
 	self := testVoter(1)
@@ -174,7 +174,7 @@ func TestSnapshotInstallIsAtomic(t *testing.T) {
 	}
 }
 
-// A snapshot that was damaged on its way is not taken over.
+// A snapshot corrupted in transit is not installed.
 func TestSnapshotFromAnotherVoterIsChecked(t *testing.T) {
 	t.Parallel()
 	s := state{snapshot: position{Index: 9, Term: 2, EndOffset: 30}, membership: &pb.ConfState{Voters: []uint64{1}}, voters: testVoters(1)}
@@ -208,9 +208,8 @@ func TestSnapshotFromAnotherVoterIsChecked(t *testing.T) {
 	}
 }
 
-// A snapshot that was finished but not recorded when the process was killed goes: the log, which still holds all of it,
-// may not reach that far after the crash.
-func TestUnrecordedSnapshotGoes(t *testing.T) {
+// A completed but unrecorded snapshot is deleted at startup, because the recovered log may end before it.
+func TestUnrecordedSnapshotIsDeleted(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatTest(t, fs, testVoter(1), testVoters(1))
@@ -228,9 +227,8 @@ func TestUnrecordedSnapshotGoes(t *testing.T) {
 	}
 }
 
-// Whichever byte of a snapshot is damaged, it is not taken for one; only the epoch of a batch, which its checksum leaves
-// out and nobody reads, may be anything.
-func TestDamagedSnapshotIsRefused(t *testing.T) {
+// Corruption of any snapshot byte is detected, except in a batch's leader epoch, which is unused and outside the CRC.
+func TestDamagedSnapshotIsRejected(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	if err := fs.MkdirAll(testDir, 0o755); err != nil {

@@ -55,8 +55,8 @@ func inspect(t *testing.T, fs vfs.FS) *KafkaLog {
 
 func kafkaIdentity() Identity { return identityOf(testVoter(1)) }
 
-// Apache Kafka's metadata log is taken over: the image, the end and the epoch of it go on, Kafka's own files stay, and
-// what is in the image comes back also after a restart that has only the newest snapshot and what follows.
+// A takeover preserves the image, end offset, epoch and Kafka's files, and the image survives a restart from the latest
+// snapshot.
 func TestTakeOver(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
@@ -97,8 +97,7 @@ func TestTakeOver(t *testing.T) {
 	}
 }
 
-// A crash or a failure at any operation of a take-over leaves the directory Kafka's, or this quorum's, and never
-// neither: the next start goes on to the same image.
+// After a crash or error at any operation of a takeover, the next start recovers the same image.
 func TestTakeOverAtEveryOperation(t *testing.T) {
 	t.Parallel()
 	points := 0
@@ -135,8 +134,7 @@ func TestTakeOverAtEveryOperation(t *testing.T) {
 	}
 }
 
-// Bytes behind the last batch that are no batch were never acknowledged and are cut; a damaged batch that a whole one
-// follows was, and is refused.
+// A torn tail is truncated. Corruption followed by a valid batch may have been acknowledged, and is rejected.
 func TestTakeOverOfATornLog(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(testDir, "00000000000000000000.log")
@@ -172,8 +170,7 @@ func TestTakeOverOfATornLog(t *testing.T) {
 	}
 }
 
-// A log that this quorum led last is not taken for Kafka's when raft-state is lost: its votes are forgotten, and Open
-// says so.
+// A Stele log that lost raft-state is not mistaken for Kafka's, and Open rejects it.
 func TestLostStateIsNoTakeOver(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
@@ -194,8 +191,7 @@ func TestLostStateIsNoTakeOver(t *testing.T) {
 	}
 }
 
-// Where Kafka went on with a log after Stele, the log is Kafka's again, and is taken over a second time, above the
-// epochs of both.
+// If Kafka wrote the log after Stele, it is taken over again with an epoch above both.
 func TestTakeOverAfterReturn(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
@@ -207,7 +203,7 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	if err := h.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// Kafka's leader of the next epoch, as its LeaderChange and its checkpoint have it.
+	// Simulate Kafka leading the next epoch, with a LeaderChange and a checkpoint entry.
 	name := filepath.Join(testDir, "00000000000000000000.log")
 	data, _ := vfs.ReadFile(fs, name)
 	end := int64(0)
@@ -218,7 +214,7 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	if err := vfs.WriteFileAtomic(fs, name, append(data, led...)); err != nil {
 		t.Fatal(err)
 	}
-	// Which of the two files tells of it does not matter: a crash may have come before the other.
+	// Either file suffices, since a crash may have prevented writing the other.
 	checkpoint := filepath.Join(testDir, epoch.CheckpointName)
 	text, _ := vfs.ReadFile(fs, checkpoint)
 	cache, err := epoch.Parse(text)
@@ -256,8 +252,8 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	sameImage(t, k.Image, h.Committed())
 }
 
-// Voters that stand in the log (kraft.version 1) stand in every snapshot taken here too, so that Kafka's readers find
-// them; a quorum of others, or of another disk of this node, is refused.
+// With kraft.version 1, every new snapshot keeps the Voters record for Kafka. Other voters or a different directory ID
+// block the takeover.
 func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)
@@ -292,8 +288,8 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	}
 }
 
-// A directory that was formatted by Kafka and never started is taken over at offset 0; credentials that wait for the
-// first start would be lost, and are a reason to refuse.
+// A directory that Kafka formatted but never started is taken over at offset 0, unless bootstrap credentials would be
+// lost.
 func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	t.Parallel()
 	fs := kafkaOnDisk(t)

@@ -62,8 +62,8 @@ func (q *simQuorum) start(v *simVoter) {
 	}
 }
 
-// crash stops a voter as a loss of power would, or as kill -9 does, and starts it again. After kill -9 what was not
-// synced is there, and not synced: the next loss of power may take it.
+// crash restarts a voter after a power loss or kill -9. After a kill, unsynced data survives but a later power loss may
+// drop it.
 func (q *simQuorum) crash(v *simVoter) {
 	loss := rapid.SampledFrom([]vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced, vfs.LoseSome}).Draw(q.t, "loss")
 	if loss != vfs.LoseNothing {
@@ -72,9 +72,9 @@ func (q *simQuorum) crash(v *simVoter) {
 	q.start(v)
 }
 
-// run lets a voter do what it has ready; a fault of its disk takes it down and up again.
+// run drains a voter, restarting it after a disk fault.
 func (q *simQuorum) run(v *simVoter) {
-	var pulled error // a disk that fails under the reading of a snapshot
+	var pulled error // disk fault while reading a snapshot
 	err := v.node.drain(follower{
 		send: func(messages []*pb.Message) {
 			if err := attachSnapshots(v.node.store, messages); err != nil {
@@ -126,7 +126,7 @@ func (q *simQuorum) deliver(i int, keep bool) {
 	}
 }
 
-// report tells the sender what became of a snapshot, as a transport does.
+// report notifies the sender of a snapshot's outcome, as a transport does.
 func (q *simQuorum) report(m *pb.Message, what raft.SnapshotStatus) {
 	for _, v := range q.voters {
 		if m.GetType() == pb.MsgSnap && v.node.id == m.GetFrom() {
@@ -135,7 +135,7 @@ func (q *simQuorum) report(m *pb.Message, what raft.SnapshotStatus) {
 	}
 }
 
-// snapshot makes what a voter has applied its newest snapshot.
+// snapshot takes a snapshot at the voter's applied position.
 func (q *simQuorum) snapshot(v *simVoter) error {
 	n := v.node
 	if err := writeSnapshot(v.disk, testDir, n.applied.snapshotID(), n.applied.Timestamp, func(func([]byte) bool) {}); err != nil {
@@ -148,7 +148,7 @@ func (q *simQuorum) voter(t *rapid.T) *simVoter {
 	return q.voters[rapid.IntRange(0, len(q.voters)-1).Draw(t, "voter")]
 }
 
-// settle heals everything and lets the quorum come to rest: one leader, everybody applied all it has.
+// settle clears all faults and runs until there is one leader and all entries are applied.
 func (q *simQuorum) settle() {
 	clear(q.cut)
 	for range 600 {
@@ -156,7 +156,7 @@ func (q *simQuorum) settle() {
 			v.disk.Clear()
 			v.node.raft.Tick()
 			q.run(v)
-			// Who is sent a snapshot must find itself in it: the host makes one after each change of the members.
+			// Like the host, take a snapshot after each voter change so that new voters are in it.
 			if s := v.node.store; s.state.snapshot.Index < s.changed {
 				if err := q.snapshot(v); err != nil {
 					q.t.Fatal(err)
@@ -187,8 +187,8 @@ func (q *simQuorum) settled() bool {
 	return leaders == 1
 }
 
-// Several voters over a network that loses, repeats and reorders, with cuts, kills and failing disks: what one voter
-// saw committed no voter ever sees differently or loses, and at equal offsets all logs hold equal bytes.
+// Under message loss, duplication, reordering, partitions, kills and disk faults, committed entries are never lost or
+// changed, and all logs are identical at equal offsets.
 func TestRaftMappingPropertyOfSeveralVoters(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		cryptotest.SetGlobalRandom(t, rapid.Uint64().Draw(rt, "raft's seed"))
@@ -320,8 +320,8 @@ func TestRaftMappingPropertyOfSeveralVoters(t *testing.T) {
 	})
 }
 
-// What a message to another voter promises (entries it has, a vote, a term) is on disk before the message leaves.
-func TestNothingLeavesBeforeItIsDurable(t *testing.T) {
+// The entries, vote and term that a message reports are durable before it is sent.
+func TestStateIsDurableBeforeSend(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewMem()
 	self, other := testVoter(1), testVoter(2)
@@ -373,9 +373,8 @@ func TestNothingLeavesBeforeItIsDurable(t *testing.T) {
 	}
 }
 
-// A voter that dies after it has synced changes of the voters, and before it has written that they are committed, comes
-// back one change behind its log: two behind, it could be elected by a majority that has no voter in common with the
-// quorum's. The last change may still be replaced, whatever follows it.
+// A voter that crashes before persisting the commit of voter changes restarts at most one change behind its log. Two
+// behind, a disjoint majority could elect it. The last change can still be overwritten.
 func TestRestartedVoterIsAtMostOneChangeBehind(t *testing.T) {
 	t.Parallel()
 	for changes := int32(1); changes <= 3; changes++ {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// restart stops the node cleanly and starts it on what it left, with the metadata it had.
+// restart stops the node cleanly and restarts it with the same disk and metadata.
 func (n *node) restart(with ...func(*Options)) {
 	n.t.Helper()
 	if err := n.m.Close(context.Background(), 7); err != nil {
@@ -28,7 +28,7 @@ func (n *node) restart(with ...func(*Options)) {
 	n.m.Apply(n.img, nil)
 }
 
-// crash starts the node on what a kill of the process would have left.
+// crash restarts the node on the disk state left by a process kill.
 func (n *node) crash() {
 	n.t.Helper()
 	old := n.m
@@ -41,8 +41,8 @@ func (n *node) crash() {
 	n.m.Apply(n.img, nil)
 }
 
-// TestE033_records_and_epochs_survive: F1 survives a clean stop and a kill: all records, times and epochs are there, and the next reign
-// is told by latest.
+// TestE033_records_and_epochs_survive: fixture F1 keeps its records, timestamps and epochs across a clean stop and a
+// kill, and the latest offset carries the new leader epoch.
 func TestE033_records_and_epochs_survive(t *testing.T) {
 	t.Parallel()
 	for name, again := range map[string]func(*node){"clean": func(n *node) { n.restart() }, "kill": (*node).crash} {
@@ -64,8 +64,8 @@ func TestE033_records_and_epochs_survive(t *testing.T) {
 	}
 }
 
-// TestS062_topics_that_are_gone_or_have_another_id: at start a directory whose topic is gone, or has another id now, is renamed away and its records do
-// not come back in a topic of the same name.
+// TestS062_topics_that_are_gone_or_have_another_id: at startup, a log whose topic was deleted or recreated is renamed
+// as a stray, and its records do not reappear.
 func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -108,10 +108,8 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	}
 }
 
-// TestRecordsWithoutTopicID: a directory whose partition.metadata is damaged or gone, and that bears the name of a
-// partition of this broker, is neither renamed away for an empty log nor taken for the partition: the partition is
-// lost, its files stay, and with the file as the error has it the records are back. Without records there is nothing
-// to keep apart.
+// TestRecordsWithoutTopicID: an assigned partition with a missing or corrupt partition.metadata goes offline with its
+// files intact. Restoring the file as the error describes recovers the records. An empty log is exempt.
 func TestRecordsWithoutTopicID(t *testing.T) {
 	t.Parallel()
 	const file = "/data/t-0/" + log.PartitionMetadataName
@@ -155,8 +153,8 @@ func TestRecordsWithoutTopicID(t *testing.T) {
 	}
 }
 
-// TestSnapshotReplacesEverything: an image that does not follow from the last one: what it lacks goes, what is new comes,
-// what stays is untouched.
+// TestSnapshotReplacesEverything: an image with no delta removes missing partitions, adds new ones and leaves the rest
+// unchanged.
 func TestSnapshotReplacesEverything(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -184,7 +182,7 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	}
 }
 
-// TestFirstDeltaAfterLoad: the delta that follows the loaded image directly still brings every partition its role.
+// TestFirstDeltaAfterLoad: the first delta after Load assigns a role to every partition.
 func TestFirstDeltaAfterLoad(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -200,7 +198,7 @@ func TestFirstDeltaAfterLoad(t *testing.T) {
 	}
 }
 
-// TestReassignedAway: a replica that others have now is deleted here, and asking for it names the new leader.
+// TestReassignedAway: a reassigned replica is deleted, and requests for it return the new leader.
 func TestReassignedAway(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -220,7 +218,7 @@ func TestReassignedAway(t *testing.T) {
 	}
 }
 
-// TestLeaderless: with no leader every data request is refused with 6, and naming no leader.
+// TestLeaderless: data requests to a leaderless partition fail with NOT_LEADER_OR_FOLLOWER and no leader hint.
 func TestLeaderless(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -233,7 +231,7 @@ func TestLeaderless(t *testing.T) {
 	}
 }
 
-// TestStaleMetadataIsIgnored: an older or equal leader epoch from metadata changes nothing about a reign.
+// TestStaleMetadataIsIgnored: metadata with an older or equal leader epoch does not change the leadership.
 func TestStaleMetadataIsIgnored(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -247,8 +245,8 @@ func TestStaleMetadataIsIgnored(t *testing.T) {
 	}
 }
 
-// TestAFailedSyncTakesTheDirectoryOffline: with flush.messages=1 a failed fsync: the produce fails with a storage error, the
-// directory is reported once, parked fetches end, and every later request is answered with the same error.
+// TestAFailedSyncTakesTheDirectoryOffline: with flush.messages=1, a failed fsync fails the produce, delayed fetches and
+// all later requests with a storage error. The directory is reported once.
 func TestAFailedSyncTakesTheDirectoryOffline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var reported []string
@@ -300,9 +298,9 @@ func TestAFailedSyncTakesTheDirectoryOffline(t *testing.T) {
 	})
 }
 
-// TestE072_a_full_disk_harms_nobody: a write for which there is no space fails with a storage error and leaves nothing; the
-// directory stays online, reads go on, and writing does when there is space again.
-func TestE072_a_full_disk_harms_nobody(t *testing.T) {
+// TestE072_a_full_disk_fails_only_the_write: a write to a full disk fails and is rolled back. The directory stays online and
+// readable, and writes resume once space is freed.
+func TestE072_a_full_disk_fails_only_the_write(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	fault := vfs.NewFault(n.fs)
@@ -329,9 +327,9 @@ func TestE072_a_full_disk_harms_nobody(t *testing.T) {
 	}
 }
 
-// TestCheckpointsAndRetentionComeRound: the high watermark is checkpointed every 5 s, recovery points and log starts every
+// TestCheckpointsAndRetentionRunPeriodically: the high watermark is checkpointed every 5 s, recovery points and log starts every
 // minute, and old segments go.
-func TestCheckpointsAndRetentionComeRound(t *testing.T) {
+func TestCheckpointsAndRetentionRunPeriodically(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.configs["t"] = TopicConfig{Log: log.Config{RetentionMs: 60_000, FileDeleteDelayMs: 1000}, MinISR: 1}
@@ -351,9 +349,9 @@ func TestCheckpointsAndRetentionComeRound(t *testing.T) {
 	})
 }
 
-// TestReplicasAreToldWhereTheyAre: a new replica goes where the metadata says, or where there is room, and then that is
-// reported; DescribeLogDirs shows it.
-func TestReplicasAreToldWhereTheyAre(t *testing.T) {
+// TestNewReplicaDirectoryIsReported: a new replica uses its assigned directory, or a chosen one that is reported to the
+// controller. DescribeLogDirs lists it.
+func TestNewReplicaDirectoryIsReported(t *testing.T) {
 	t.Parallel()
 	type told struct {
 		partition int32
@@ -380,9 +378,9 @@ func TestReplicasAreToldWhereTheyAre(t *testing.T) {
 	}
 }
 
-// TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory: with one of two directories offline, a partition that has lived is
-// answered with a storage error rather than begun again empty; a new one goes into the other directory.
-func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
+// TestReplicaInOfflineDirectoryIsNotRecreated: with one of two directories offline, an existing partition
+// returns a storage error instead of being recreated empty. A new partition uses the online directory.
+func TestReplicaInOfflineDirectoryIsNotRecreated(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	if err := n.m.Close(context.Background(), -1); err != nil {
@@ -412,7 +410,8 @@ func TestNothingIsMadeAnewThatMayLieInAnOfflineDirectory(t *testing.T) {
 	}
 }
 
-// TestALogThatCannotBeOpenedIsReportedLost: its partition answers with the reason, the others work, and the controller is told.
+// TestALogThatCannotBeOpenedIsReportedLost: the partition returns the open error and is reported to the controller.
+// Other partitions keep working.
 func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	t.Parallel()
 	lost := make(chan kafka.UUID, 10)
@@ -437,7 +436,7 @@ func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	}
 }
 
-// TestClosedManager: after Close every request says so; closing again is the same.
+// TestClosedManager: requests after Close fail with ErrClosed, and Close is idempotent.
 func TestClosedManager(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -464,9 +463,8 @@ func TestClosedManager(t *testing.T) {
 	}
 }
 
-// TestACorruptLogIsGivenUp: a log whose bytes are found to be no batches when it is read stops its partition, and no other,
-// and the controller is told once that the replica is lost.
-func TestACorruptLogIsGivenUp(t *testing.T) {
+// TestCorruptLogGoesOffline: corruption found on read stops only that partition, and the replica is reported lost once.
+func TestCorruptLogGoesOffline(t *testing.T) {
 	t.Parallel()
 	lost := make(chan int32, 10)
 	n := newNode(t, func(o *Options) {
@@ -515,9 +513,9 @@ func TestACorruptLogIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestB146_an_empty_directory_is_not_taken_for_a_lost_one: a replica whose directory is not here any more is not made anew
-// while the cluster counts on its records: it answers KAFKA_STORAGE_ERROR, and nobody is told a new place. One that is not in
-// sync is made, and one that lies in another directory after all is found there.
+// TestB146_an_empty_directory_is_not_taken_for_a_lost_one: an electable replica whose directory is missing returns
+// KAFKA_STORAGE_ERROR and is neither recreated nor reassigned. An out-of-sync replica is recreated, and one that is in
+// another directory is found.
 func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	t.Parallel()
 	here, gone := kafka.UUID{1, 1}, kafka.UUID{2, 2}
@@ -559,7 +557,7 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 
 // min.insync.replicas rises and the ISR falls below it in one delta: the high watermark stays, for the follower that left
 // is an eligible leader.
-func TestRaisedMinISRCountsBeforeTheShrinkBehindIt(t *testing.T) {
+func TestRaisedMinISRAppliesBeforeShrink(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
@@ -575,8 +573,8 @@ func TestRaisedMinISRCountsBeforeTheShrinkBehindIt(t *testing.T) {
 	}
 }
 
-// The controller's answer to a shrink overtakes the metadata, in which min.insync.replicas rose before it: the high watermark
-// stays all the same.
+// The high watermark does not advance when a shrink's AlterPartition response overtakes an earlier increase of
+// min.insync.replicas.
 func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -594,9 +592,9 @@ func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 	}
 }
 
-// Another broker is elected and then min.insync.replicas falls, in one delta: the old leader does not commit under the
-// new minimum what only it has.
-func TestLoweredMinISRCountsAfterTheElectionBeforeIt(t *testing.T) {
+// If one delta elects another leader and then lowers min.insync.replicas, the old leader does not commit its
+// unreplicated records.
+func TestLoweredMinISRAppliesAfterElection(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.configs["t"] = TopicConfig{MinISR: 2}
@@ -614,8 +612,8 @@ func TestLoweredMinISRCountsAfterTheElectionBeforeIt(t *testing.T) {
 	}
 }
 
-// A log goes back below its high watermark, by a truncation or by losing power, and other records take those offsets. After a
-// kill the checkpoint does not make them committed.
+// After truncation or power loss below the high watermark, a stale checkpoint does not commit the new records at those
+// offsets.
 func TestACheckpointDoesNotCommitOtherRecords(t *testing.T) {
 	t.Parallel()
 	crash := func(n *node, loss vfs.Loss) {
@@ -630,7 +628,7 @@ func TestACheckpointDoesNotCommitOtherRecords(t *testing.T) {
 		"power": func(n *node) { crash(n, vfs.LoseUnsynced) },
 		"truncation": func(n *node) {
 			p := n.partition("t")
-			p.log().SetHighWatermark(0) // a follower's may fall before the cut
+			p.log().SetHighWatermark(0) // a follower's high watermark may drop before truncation
 			if err := p.log().TruncateTo(0, "test"); err != nil {
 				n.t.Fatal(err)
 			}

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// A full disk keeps the new log start out of the checkpoint. The retry succeeds only with having written it.
+// If a full disk prevents checkpointing the new log start offset, a retry succeeds only after writing it.
 func TestARetriedDeleteRecordsIsDurable(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

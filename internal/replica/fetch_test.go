@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// TestE019_batches_carry_the_epoch_they_were_appended_in: F1 read from 0 shows epochs a, b, c; a producer's own stamp in
-// that field changes nothing.
+// TestE019_batches_carry_the_epoch_they_were_appended_in: reading F1 from 0 returns epochs a, b and c. A
+// producer-supplied epoch is overwritten.
 func TestE019_batches_carry_the_epoch_they_were_appended_in(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -111,9 +111,9 @@ func TestE025_beyond_the_end_with_an_epoch(t *testing.T) {
 	}
 }
 
-// TestE026_divergence_answers_at_once_every_time: a partition that diverges is answered in each fetch without waiting, as
-// long as it does; HW and log start are filled in.
-func TestE026_divergence_answers_at_once_every_time(t *testing.T) {
+// TestE026_diverging_fetch_returns_immediately: every diverging fetch returns immediately, with the high watermark
+// and log start offset set.
+func TestE026_diverging_fetch_returns_immediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fixtureF1(t)
 		began := time.Now()
@@ -133,7 +133,8 @@ func TestE026_divergence_answers_at_once_every_time(t *testing.T) {
 	})
 }
 
-// TestE020_fetch_checks_the_current_epoch: c-1 is 74 and names the leader, c+1 is 75.
+// TestE020_fetch_checks_the_current_epoch: epoch c-1 gets FENCED_LEADER_EPOCH with a leader hint, and c+1 gets
+// UNKNOWN_LEADER_EPOCH.
 func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -154,7 +155,8 @@ func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
 	}
 }
 
-// TestE027_a_consumer_reads_a_follower: below v11 it is refused, from v11 on it reads below the follower's high watermark.
+// TestE027_a_consumer_reads_a_follower: a follower rejects consumers below Fetch v11, and serves later versions up to
+// its high watermark.
 func TestE027_a_consumer_reads_a_follower(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -175,7 +177,7 @@ func TestE027_a_consumer_reads_a_follower(t *testing.T) {
 	}
 }
 
-// TestLongPollWakesOnProduce: a parked fetch is answered the moment its bytes are there, not sooner.
+// TestLongPollWakesOnProduce: a delayed fetch completes exactly when MinBytes are available.
 func TestLongPollWakesOnProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -208,7 +210,7 @@ func TestLongPollWakesOnProduce(t *testing.T) {
 	})
 }
 
-// TestLongPollEndsWithItsContext: a client that went away does not keep its fetch parked (nor does a closing manager).
+// TestLongPollEndsWithItsContext: a delayed fetch ends when its client disconnects or the manager closes.
 func TestLongPollEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -231,9 +233,9 @@ func TestLongPollEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// TestB097_a_parked_fetch_learns_of_the_deletion: topics deleted while a fetch is parked and produces run: the fetch
-// returns promptly with 3, the produces with 3; a new topic of that name begins at epoch 0 (E-029), and the old id is 100.
-func TestB097_a_parked_fetch_learns_of_the_deletion(t *testing.T) {
+// TestB097_a_delayed_fetch_learns_of_the_deletion: deleting a topic promptly fails delayed fetches and produces with
+// UNKNOWN_TOPIC_OR_PARTITION. A recreated topic starts at epoch 0 (E-029), and the old ID gets UNKNOWN_TOPIC_ID.
+func TestB097_a_delayed_fetch_learns_of_the_deletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1)
@@ -286,8 +288,9 @@ func TestRecreatedWithinOneDelta(t *testing.T) {
 	}
 }
 
-// TestE030_a_parked_fetch_learns_that_leadership_left: the reply comes well before its 30 s, fenced.
-func TestE030_a_parked_fetch_learns_that_leadership_left(t *testing.T) {
+// TestE030_a_delayed_fetch_learns_that_leadership_left: a delayed fetch is fenced on a leader change, well before its 30
+// s timeout.
+func TestE030_a_delayed_fetch_learns_that_leadership_left(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1, 1, 2)
@@ -307,8 +310,8 @@ func TestE030_a_parked_fetch_learns_that_leadership_left(t *testing.T) {
 	})
 }
 
-// TestB011_a_batch_larger_than_the_limit_is_returned_whole: with limits of 1 byte the first batch of the first partition
-// that has any comes whole, and nothing else.
+// TestB011_a_batch_larger_than_the_limit_is_returned_whole: with 1-byte limits, the response has exactly the first
+// batch of the first nonempty partition.
 func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -339,9 +342,8 @@ func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
 	}
 }
 
-// TestB096_an_answer_is_bounded_by_the_request: many partitions with a large limit each share the request's; the broker
-// caps absurd limits.
-func TestB096_an_answer_is_bounded_by_the_request(t *testing.T) {
+// TestB096_a_response_is_bounded_by_the_request: partitions share the request's MaxBytes, which the broker caps.
+func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, func(o *Options) { o.FetchMaxBytes = 4000 })
 	const partitions = 20
@@ -402,7 +404,7 @@ func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
 	if got := shadow(20, 0, 20); got != "div(0,0)" {
 		t.Errorf("%s", got)
 	}
-	// E-058: a fetch by an older process of the broker is refused, as is one by a stranger.
+	// E-058: fetches with a stale broker epoch or from a non-replica are rejected.
 	if got := shadow(20, 1, 19); got != "6" {
 		t.Errorf("replica epoch one lower: %s", got)
 	}
@@ -423,8 +425,8 @@ func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
 	}
 }
 
-// TestE028_rack_aware_reads: the client in the follower's rack is sent there without records, with the offsets filled in; one
-// in the leader's rack, in none, of an old version, or behind what the follower has is served by the leader.
+// TestE028_rack_aware_reads: a consumer in the follower's rack is redirected, with offsets but no records. The leader
+// serves consumers in its own rack, without a rack, on old versions, or outside the follower's offset range.
 func TestE028_rack_aware_reads(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, func(o *Options) { o.RackAware = true })

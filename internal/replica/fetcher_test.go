@@ -18,21 +18,21 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// nextDoor is a leader in this process, as broker 2 sees it. It keeps what was asked.
+// fakeLeader is broker 2's endpoint for an in-process leader. It records the requests.
 type nextDoor struct {
 	leader *node
 
 	mu    sync.Mutex
 	asked []string
-	// spoil, if not nil, changes an answer on its way.
+	// tamper, if set, modifies each response.
 	spoil func(q FollowQuery, a *Followed)
 	// down, if not nil, is the error of every request.
 	down error
-	// clueless answers every question for an offset with "unknown".
+	// unknownOffsets makes every offset lookup return -1.
 	clueless bool
-	// most bounds the bytes of one answer, 0 not.
+	// most limits a response's bytes; 0 is unlimited.
 	most int
-	// interrupted is how many fetches were given up.
+	// interrupted counts canceled fetches.
 	interrupted int
 }
 
@@ -139,13 +139,13 @@ func newPair(t *testing.T) *pair {
 	return p
 }
 
-// reign is a leader epoch and where it begins.
+// epochEntry is a leader epoch and its start offset.
 type reign struct {
 	epoch int32
 	start int64
 }
 
-// history gives a node a log of these reigns, by letting it lead in each.
+// history builds a log with the given epochs by making the node leader in each.
 func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 	n.t.Helper()
 	n.create("t", 1, id, 3-id)
@@ -163,7 +163,7 @@ func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 		if i+1 < len(reigns) {
 			next = reigns[i+1].start
 		}
-		// What the two write in one epoch is the same: it was one leader's.
+		// Both nodes write identical records within an epoch, as if from one leader.
 		for at := p.Positions().End; at < next; at++ {
 			if res := n.produceAcks("t", 1, stamped(1, int64(r.epoch)*1_000_000+at)); res.Err != nil || res.BaseOffset != at {
 				n.t.Fatalf("%+v", res)
@@ -172,7 +172,7 @@ func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 	}
 }
 
-// reach makes broker leader the leader in an epoch above all before.
+// reach elects leader in the given, higher epoch.
 func (n *node) reach(leader int32, epoch int32) {
 	n.t.Helper()
 	p := n.partition("t")
@@ -210,7 +210,7 @@ func (p *pair) same(t *testing.T) {
 	v, w := a.log().View(), b.log().View()
 	defer v.Release()
 	defer w.Release()
-	// The leader's own reign is known to the follower once it has records.
+	// The follower learns the current epoch only once that epoch has records.
 	latest, _ := v.Epochs.Latest()
 	epochs := v.Epochs.Entries()
 	if latest.StartOffset == v.EndOffset {
@@ -221,8 +221,8 @@ func (p *pair) same(t *testing.T) {
 	}
 }
 
-// The vectors of truncation by epoch: what is asked, step by step, and that both logs are one in the end. T1 to T4 and T6
-// to T9; T5 has no epochs, which no log of ours is without.
+// Truncation vectors T1 to T4 and T6 to T9 produce the expected fetch sequence and identical logs. T5 needs a log
+// without epochs, which Stele never has.
 func TestTruncationVectors(t *testing.T) {
 	for _, v := range []struct {
 		id              string
@@ -264,8 +264,8 @@ func TestTruncationVectors(t *testing.T) {
 	}
 }
 
-// A follower learns the high watermark one fetch late, the leader the follower's end with its fetch; acks=all is answered
-// when the follower has it.
+// A fetch reports the follower's log end offset and completes acks=all. The follower learns the high watermark one
+// fetch later.
 func TestFollowerMovesTheHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -283,7 +283,7 @@ func TestFollowerMovesTheHighWatermark(t *testing.T) {
 			t.Errorf("the follower: %+v", pos)
 		}
 		p.same(t)
-		// DeleteRecords at the leader comes along.
+		// The follower also adopts the leader's log start offset.
 		if err := p.l.partition("t").log().AdvanceLogStart(2, "for the test"); err != nil {
 			t.Fatal(err)
 		}
@@ -294,8 +294,8 @@ func TestFollowerMovesTheHighWatermark(t *testing.T) {
 	})
 }
 
-// A follower that cannot reach its leader asks again, at growing intervals, and goes on where it was; the leader takes it
-// out of the in-sync set meanwhile, and back in when it has caught up.
+// A follower retries an unreachable leader with backoff and resumes at its offset. It leaves the ISR meanwhile and
+// rejoins after catching up.
 func TestFollowerComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -323,9 +323,9 @@ func TestFollowerComesBack(t *testing.T) {
 	})
 }
 
-// What does not continue the log is never appended: the partition fails, with both ends in the log line, and is tried
-// again when the leader epoch rises. Damaged bytes are asked for again.
-func TestFollowerRefusesWhatCannotBe(t *testing.T) {
+// Batches that do not continue the log fail the partition until the next leader epoch, and both logs' offsets are
+// logged. Corrupt batches are refetched.
+func TestFollowerRejectsInvalidBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -344,7 +344,7 @@ func TestFollowerRefusesWhatCannotBe(t *testing.T) {
 		p.line.mu.Lock()
 		p.line.spoil = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 {
-				record.Batch(a.Records).SetBaseOffset(1) // again offsets that are there already
+				record.Batch(a.Records).SetBaseOffset(1) // overlaps existing offsets
 			}
 		}
 		p.line.mu.Unlock()
@@ -375,8 +375,8 @@ func TestFollowerRefusesWhatCannotBe(t *testing.T) {
 	})
 }
 
-// KAFKA-18723: batches of a later leader epoch than the one asked in are not appended.
-func TestFollowerTakesNothingOfALaterEpoch(t *testing.T) {
+// KAFKA-18723: batches with a newer leader epoch than the request's are not appended.
+func TestFollowerDropsNewerEpochBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -423,7 +423,7 @@ func TestFollowerBeginsWithAWholeBatch(t *testing.T) {
 	})
 }
 
-// T10: a leader that says out of range of a position which its range holds, again and again, is asked at intervals.
+// T10: a follower backs off if the leader keeps returning OFFSET_OUT_OF_RANGE for an offset within its range.
 func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -433,7 +433,7 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		refused := 0
 		p.line.mu.Lock()
 		p.line.spoil = func(_ FollowQuery, a *Followed) {
-			if refused < 10_000 { // without a pause it would have no end
+			if refused < 10_000 { // bounds a busy loop
 				refused++
 				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: core.FollowAnswer{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
 			}
@@ -453,9 +453,9 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 	})
 }
 
-// A fetch is given up for partitions that it does not ask for, not for those it does: each costs the connection and the
-// session at the leader.
-func TestFetchIsNotGivenUpForWhatItAsksFor(t *testing.T) {
+// A fetch is interrupted only for partitions that it does not include, because each interruption drops the connection
+// and session.
+func TestFetchIsInterruptedOnlyForNewPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -469,9 +469,8 @@ func TestFetchIsNotGivenUpForWhatItAsksFor(t *testing.T) {
 	})
 }
 
-// An answer that was looked at under one leader epoch and is to be stored under the next changes nothing: who leads now may
-// have another history.
-func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
+// A response validated in one leader epoch is not appended in the next, whose leader may have a different log.
+func TestResponseOfAnEarlierEpochIsNotStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -506,8 +505,8 @@ func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
 	})
 }
 
-// After an unclean election a follower's log ends where the leader's starts, inside a batch. The epochs that would show that
-// the two differ are gone with the leader's records, and all that the follower has is deleted there: it starts over.
+// After an unclean election, the follower's log ends at the leader's log start offset, inside a batch. The leader no
+// longer has the epochs to detect divergence, so the follower truncates fully.
 func TestAFollowerThatEndsInsideTheLeadersFirstBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)

@@ -39,8 +39,8 @@ func isDone(d *DelayedProduce) bool {
 	}
 }
 
-// S-040, many at once: with flush.messages=1 nobody waits for another's flush to append; what has come while one is under
-// way is acknowledged by the next one, all of it. Until then consumers see nothing, and the other partition is not kept.
+// S-040, many at once: with flush.messages=1, appends proceed during a flush and the next flush acknowledges them all.
+// Consumers see only flushed records, and other partitions are not delayed.
 func TestS040_one_flush_for_many(t *testing.T) {
 	t.Parallel()
 	n, f := newFlushingNode(t)
@@ -77,7 +77,7 @@ func TestS040_one_flush_for_many(t *testing.T) {
 	}
 }
 
-// A flush that fails acknowledges nothing, and is not tried again: the directory is offline, and all who wait are told.
+// A failed flush is not retried: the directory goes offline and all pending produces fail.
 func TestFailedFlushAcknowledgesNothing(t *testing.T) {
 	t.Parallel()
 	n, f := newFlushingNode(t)
@@ -105,8 +105,8 @@ func TestFailedFlushAcknowledgesNothing(t *testing.T) {
 	}
 }
 
-// A follower that is faster than the leader's own flush does not have a record acknowledged, nor shown, that the leader
-// has not flushed. Time that has run out counts from the flush on.
+// A replicated record is neither acknowledged nor visible until the leader has flushed it. A timeout takes effect only
+// after the flush.
 func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 	t.Parallel()
 	n, f := newFlushingNode(t, 1, 2)
@@ -130,8 +130,8 @@ func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 	}
 }
 
-// A new leader is not told of records whose flush began under the one before and has not ended.
-func TestANewLeaderHearsOfFlushedRecordsOnly(t *testing.T) {
+// A follower does not report records to a new leader while their flush is pending.
+func TestFollowerReportsOnlyFlushedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, f := newFlushingNode(t, 1, 2)
 		line := &nextDoor{leader: newNode(t)}

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// reopen closes a node cleanly and opens it again with what its disk has; before changes that.
+// reopen closes the node cleanly, calls before, and reopens it on the same disk.
 func (n *node) reopen(before func(), with ...func(*Options)) {
 	n.t.Helper()
 	if err := n.m.Close(n.t.Context(), -1); err != nil {
@@ -29,7 +29,7 @@ func (n *node) reopen(before func(), with ...func(*Options)) {
 	n.m.Apply(n.img, nil)
 }
 
-// cuts are the truncations that a node told, as from->to.
+// truncations returns the node's logged truncations, as from->to.
 func (n *node) cuts() (all []string) {
 	for _, line := range strings.Split(n.logs.String(), "\n") {
 		from, to, leader := 0, 0, ""
@@ -50,7 +50,7 @@ func (n *node) cuts() (all []string) {
 	return all
 }
 
-// crafted runs a follower with one history against a leader with another, until they are one.
+// crafted replicates between a follower and a leader with the given epochs until their logs match.
 func crafted(t *testing.T, f []reign, fEnd int64, l []reign, lEnd int64, check func(p *pair)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -65,8 +65,8 @@ func crafted(t *testing.T, f []reign, fEnd int64, l []reign, lEnd int64, check f
 	})
 }
 
-// E-018: the leader's epoch checkpoint is lost while it is down. It is rebuilt from the log at the start, so a follower
-// whose records differ from offset 50 on ends there, and takes the leader's: byte for byte the same in the end.
+// E-018: a leader rebuilds its lost epoch checkpoint from the log. A follower that diverges at offset 50 truncates
+// there and ends up byte-identical.
 func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -87,9 +87,8 @@ func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 	})
 }
 
-// E-048, T1: a follower that comes back with a high watermark below its end, under a new leader, cuts nothing: where the
-// histories part is found by epochs.
-func TestE048_nothing_is_cut_to_the_high_watermark(t *testing.T) {
+// E-048, T1: a restarted follower does not truncate to its high watermark; divergence is detected by epoch.
+func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 10, reign{0, 0})
@@ -119,8 +118,8 @@ func TestE048_nothing_is_cut_to_the_high_watermark(t *testing.T) {
 	})
 }
 
-// E-049, T3: a follower cuts to 20, then to 15, each told with both offsets and epochs, and then equals the leader.
-func TestE049_two_cuts(t *testing.T) {
+// E-049, T3: a follower truncates to 20 and then 15, logs the offsets and epochs, and then matches the leader.
+func TestE049_two_truncations(t *testing.T) {
 	crafted(t, []reign{{1, 0}, {3, 20}}, 30, []reign{{1, 0}, {2, 15}, {4, 28}}, 40, func(p *pair) {
 		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"30->20", "20->15"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
@@ -128,8 +127,8 @@ func TestE049_two_cuts(t *testing.T) {
 	})
 }
 
-// E-050, T7: no record is cut, and the follower's reign without records is gone from its checkpoint.
-func TestE050_an_empty_reign_vanishes(t *testing.T) {
+// E-050, T7: the follower's empty epoch is removed from its checkpoint, and no records are truncated.
+func TestE050_an_empty_epoch_vanishes(t *testing.T) {
 	crafted(t, []reign{{7, 0}, {8, 100}}, 100, []reign{{7, 0}, {9, 100}}, 150, func(p *pair) {
 		if cuts := p.f.cuts(); len(cuts) > 0 {
 			t.Errorf("cuts: %v", cuts)
@@ -141,8 +140,8 @@ func TestE050_an_empty_reign_vanishes(t *testing.T) {
 	})
 }
 
-// E-051, T8: where reigns interleave the follower cuts five times, and then equals the leader.
-func TestE051_five_cuts(t *testing.T) {
+// E-051, T8: with interleaved epochs, the follower truncates five times and then matches the leader.
+func TestE051_five_truncations(t *testing.T) {
 	crafted(t, []reign{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []reign{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
 		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"50->40", "40->30", "30->20", "20->10", "10->5"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
@@ -150,7 +149,7 @@ func TestE051_five_cuts(t *testing.T) {
 	})
 }
 
-// E-052, T9: the leader's epoch 1 ends at 12, the follower's at 10: it cuts to 10, not to 12.
+// E-052, T9: if epoch 1 ends at 12 on the leader and at 10 on the follower, the follower truncates to 10.
 func TestE052_the_lower_end_counts(t *testing.T) {
 	crafted(t, []reign{{1, 0}, {4, 10}, {5, 20}}, 25, []reign{{1, 0}, {6, 12}}, 30, func(p *pair) {
 		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"25->10"}) {
@@ -179,7 +178,7 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 	})
 }
 
-// spoilNext changes the next answers with records, as long as f says that it did.
+// tamperNext applies f to responses with records for as long as f returns true.
 func (l *nextDoor) spoilNext(f func(a *Followed) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -201,8 +200,8 @@ func chain(at ...[2]int64) (all []byte) {
 	return all
 }
 
-// E-061: asked in epoch 5 the leader sends batches of epochs 5, 5 and 6: the follower ends at 120, and the last batch is
-// not stored (KAFKA-18723).
+// E-061: a fetch in epoch 5 returns batches of epochs 5, 5 and 6. The follower drops the last and ends at 120
+// (KAFKA-18723).
 func TestE061_batches_of_a_later_epoch_are_left(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -231,8 +230,7 @@ func TestE061_batches_of_a_later_epoch_are_left(t *testing.T) {
 	})
 }
 
-// E-062: a leader sends offsets that overlap. Nothing of it is stored, that partition has failed, and is counted, others go
-// on; the next leader epoch heals it.
+// E-062: overlapping offsets are not stored, and fail only that partition until the next leader epoch.
 func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -274,9 +272,8 @@ func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 	})
 }
 
-// E-063: a batch whose CRC is wrong is not stored; it is asked for again after a pause, and once the bytes are good the
-// follower goes on.
-func TestE063_a_bad_crc_is_asked_for_again(t *testing.T) {
+// E-063: a batch with a bad CRC is not stored, and is refetched after a backoff.
+func TestE063_a_bad_crc_is_refetched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -307,8 +304,8 @@ func TestE063_a_bad_crc_is_asked_for_again(t *testing.T) {
 	})
 }
 
-// E-076, A12: an append of the leader fails with a panic once its bytes are in the file. The follower, which fetches all
-// the while, never meets an offset twice: it does not fail, stays in sync, and both logs are equal.
+// E-076, A12: a leader append panics after writing its bytes. A concurrent follower sees no duplicate offsets, stays in
+// sync and ends with an identical log.
 func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -328,7 +325,7 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 				refused++
 			}
 			fault.Clear()
-			// The next append would write over what was left: a crash now would find it.
+			// Check now, as a crash would: the next append would overwrite any leftover bytes.
 			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-refused)*len(stamped(7, 0)) {
 				t.Fatalf("after %d appends, of which %d were refused, the segment has %d bytes: %v", i+1, refused, len(held), err)
 			}
@@ -350,9 +347,9 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 	})
 }
 
-// An epoch that goes backwards in what a leader sends is refused as an offset is: the line has what was asked, what the
-// leader sent, and what this log holds.
-func TestEvidenceOfBothLogs(t *testing.T) {
+// A decreasing epoch is rejected like a wrong offset. The log message describes the request, the response and the local
+// log.
+func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 	for name, c := range map[string]struct {
 		send [][2]int64
 		said []string
@@ -386,8 +383,8 @@ func TestEvidenceOfBothLogs(t *testing.T) {
 	}
 }
 
-// E-059 at the leader: a follower that comes back with an empty disk under a new broker epoch is not proposed before it has
-// everything, and what its old process asked for does not count.
+// E-059 at the leader: a follower that restarts with an empty disk is proposed for the ISR only after catching up.
+// Fetches with its old broker epoch are ignored.
 func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -443,7 +440,7 @@ func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
 	})
 }
 
-// E-056: a follower takes the leader's log start with its next fetch, and only then is a deletion answered.
+// E-056: DeleteRecords completes only after the follower has adopted the leader's log start offset.
 func TestE056_a_follower_takes_the_log_start(t *testing.T) {
 	crafted(t, []reign{{0, 0}}, 80, []reign{{0, 0}}, 80, func(p *pair) {
 		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 || pos.LogStart != 50 {
@@ -452,8 +449,8 @@ func TestE056_a_follower_takes_the_log_start(t *testing.T) {
 	})
 }
 
-// E-064: an answer with a diverging epoch only cuts; the high watermark and the log start in it are not taken.
-func TestE064_a_diverging_answer_only_cuts(t *testing.T) {
+// E-064: a diverging response only truncates; its high watermark and log start offset are ignored.
+func TestE064_a_diverging_response_only_truncates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 80, reign{0, 0}, reign{3, 50})
@@ -470,7 +467,8 @@ func TestE064_a_diverging_answer_only_cuts(t *testing.T) {
 	})
 }
 
-// E-065: a follower that is out of range, and is told -1 for the leader's end, cuts nothing and asks again about once a second.
+// E-065: an out-of-range follower that gets -1 as the leader's end offset does not truncate, and retries about once a
+// second.
 func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
 	crafted(t, []reign{{0, 0}}, 20, []reign{{0, 0}}, 20, func(p *pair) {
 		p.line.mu.Lock()
@@ -485,9 +483,9 @@ func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
 	})
 }
 
-// A leader that is cut off never acknowledges acks=all. What it has acknowledged with acks=1 it cuts when it follows its
-// successor, and counts as lost.
-func TestALeaderThatIsCutOff(t *testing.T) {
+// A partitioned leader never acknowledges acks=all. On becoming a follower, it truncates its acks=1 records and counts
+// them as lost.
+func TestPartitionedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		old, next := p.f, p.l
@@ -498,7 +496,7 @@ func TestALeaderThatIsCutOff(t *testing.T) {
 			t.Fatal(r.Err)
 		}
 		waiting := old.m.Produce(ProduceRequest{Acks: -1, Timeout: time.Hour, Partitions: []ProducePartition{{Topic: "t", Records: stamped(2, now)}}})
-		<-old.altered // it asks to be in sync alone, and no controller answers
+		<-old.altered // its ISR shrink gets no response
 		settle(time.Minute)
 		next.elect("t", 1)
 		next.produceAcks("t", 1, stamped(10, now))

@@ -11,9 +11,9 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// TestAPartitionThatAFullDiskHasNoRoomForIsOpenedLater: nothing goes offline, nobody is told that the replica is lost,
-// and with room again the partition is led.
-func TestAPartitionThatAFullDiskHasNoRoomForIsOpenedLater(t *testing.T) {
+// TestOpenIsRetriedAfterFullDisk: a full disk neither takes the directory offline nor marks the
+// replica lost. The partition opens once space is freed.
+func TestOpenIsRetriedAfterFullDisk(t *testing.T) {
 	t.Parallel()
 	strict := func(o *Options) {
 		o.DirectoryAssigned = func(_ kafka.UUID, _ int32, dir kafka.UUID) {
@@ -49,8 +49,8 @@ func TestAPartitionThatAFullDiskHasNoRoomForIsOpenedLater(t *testing.T) {
 	n.mustProduce("late", 1)
 }
 
-// A follower whose disk is full goes on by itself when there is room: it is not left behind until the leader epoch rises.
-func TestFollowerGoesOnAfterAFullDisk(t *testing.T) {
+// A follower resumes as soon as disk space is freed, without waiting for a new leader epoch.
+func TestFollowerResumesAfterAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		fault := vfs.NewFault(p.f.fs)

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// node is a broker's replica manager with broker id 1 on a file system in memory, and the metadata it is told.
+// node is broker 1's replica manager on an in-memory file system, with its metadata.
 type node struct {
 	t     testing.TB
 	m     *Manager
@@ -30,7 +30,7 @@ type node struct {
 	files vfs.FS // fs, perhaps with faults
 	path  string // of the log directory, "" for /data
 	more  []string
-	// losesLog says that the test loses one: then a stop is not clean.
+	// losesLog is set if the test loses a log, which makes shutdown unclean.
 	losesLog bool
 	logs     *bytesLogger
 	img      *metadata.Image
@@ -40,7 +40,7 @@ type node struct {
 	altered  chan altered
 }
 
-// altered is an AlterPartition the manager asked for.
+// altered is an AlterPartition sent by the manager.
 type altered struct {
 	change core.AlterPartition
 	done   func(core.AlterOutcome, core.LeaderAndISR)
@@ -81,7 +81,7 @@ func newNode(t testing.TB, with ...func(*Options)) *node {
 	return n
 }
 
-// newNodeOn starts a node on files, which stand before mem.
+// newNodeOn starts a node on files, a wrapper around mem.
 func newNodeOn(t testing.TB, mem *vfs.Mem, files vfs.FS) *node {
 	t.Helper()
 	n := &node{t: t, fs: mem, files: files, logs: &bytesLogger{}, img: metadata.EmptyImage(), configs: map[string]TopicConfig{},
@@ -255,8 +255,8 @@ func consume(offset int64, last, current int32) FetchRequest {
 			LogStartOffset: -1, MaxBytes: 1 << 20}}}
 }
 
-// fetch runs a fetch and says what came, in the words of the tables: an error, div(epoch,offset), empty, or the offsets and
-// epochs of the batches.
+// fetch runs a fetch and formats the result as an error code, div(epoch,offset), empty, or the batches' offsets and
+// epochs.
 func (n *node) fetch(req FetchRequest) string {
 	n.t.Helper()
 	res := n.m.Fetch(context.Background(), req)

@@ -36,7 +36,7 @@ func (n *node) move(to string) {
 	}
 }
 
-// replicas are those of DescribeLogDirs, as directory, future or not, and lag.
+// replicas formats each replica in DescribeLogDirs as directory, future flag and lag.
 func (n *node) replicas() (all []string) {
 	for _, d := range n.m.DescribeLogDirs() {
 		for _, r := range d.Replicas {
@@ -83,8 +83,8 @@ func (n *node) bytesOf() string {
 	return string(raw)
 }
 
-// E-078: topic t of F1 moves to another directory. DescribeLogDirs shows the copy, and a lag that falls to 0; afterwards
-// every epoch ends where it did, those without records too, the checkpoint is in the new directory, and the old one is gone.
+// E-078: topic t of F1 moves to another directory. DescribeLogDirs shows the future replica's lag falling to 0. All
+// epochs, even empty ones, are preserved in the new checkpoint, and the old log is deleted.
 func TestE078_a_move(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate := atomic.Int64{}
@@ -144,8 +144,8 @@ func TestE078_a_move(t *testing.T) {
 	})
 }
 
-// E-079: records come in and are read all through a move. Offsets are contiguous, no reader is told that it is out of
-// range, and the high watermark never falls.
+// E-079: under load during a move, offsets stay contiguous, no read is out of range, and the high watermark never
+// decreases.
 func TestE079_a_move_under_load(t *testing.T) {
 	t.Parallel()
 	n := moving(t)
@@ -219,9 +219,10 @@ func TestE079_a_move_under_load(t *testing.T) {
 	}
 }
 
-// E-080: while a partition moves it is wanted elsewhere: the first copy goes. An unknown path is 57, the directory that it
-// is in nothing, and ends the move; a partition without a replica here 9, and the wish is kept; an unknown one 3.
-func TestE080_other_directories_are_wanted(t *testing.T) {
+// E-080: a new target deletes the first future replica, and the current directory cancels the move. An unknown path
+// gets LOG_DIR_NOT_FOUND and an unknown partition UNKNOWN_TOPIC_OR_PARTITION. An unhosted one gets
+// REPLICA_NOT_AVAILABLE, and its directory is remembered.
+func TestE080_move_target_changes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := moving(t)
 		n.create("t", 1)
@@ -270,9 +271,9 @@ func TestE080_other_directories_are_wanted(t *testing.T) {
 	})
 }
 
-// E-081: the replica that is copied is cut to 60 while it moves. Its copy, at 80, is cut too and catches up; one at 55 stays
-// as it is. In the end the epochs are equal.
-func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
+// E-081: the source is truncated to 60 during a move. A future replica at 80 truncates too, one at 55 does not, and
+// both end with the source's epochs.
+func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 	for _, at := range []int64{80, 55} {
 		synctest.Test(t, func(t *testing.T) {
 			n := moving(t)
@@ -340,8 +341,8 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 	}
 }
 
-// E-082: the copy's directory fails: the move is over, the partition goes on where it was. The directory of the replica
-// fails: the copy cannot stand in for it.
+// E-082: if the target directory fails, the move ends and the partition stays online. If the source directory fails,
+// the future replica does not replace it.
 func TestE082_a_directory_fails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := make(chan kafka.UUID, 10)
@@ -373,8 +374,8 @@ func TestE082_a_directory_fails(t *testing.T) {
 	})
 }
 
-// E-082, and P8: the process dies at any change to the disk during a move, with or without what was not synced. Each time
-// one replica is left after the start, with every record, and the move can be made again.
+// E-082, and P8: a crash at any disk operation of a move, with or without loss of unsynced data, leaves one complete
+// replica, and the move can be repeated.
 func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
 	t.Parallel()
 	for _, loss := range []vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced} {
@@ -389,12 +390,11 @@ func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
 	}
 }
 
-// changesDisk are the operations that change what a crash leaves.
+// changesDisk is the set of operations that affect the state after a crash.
 var changesDisk = map[vfs.OpKind]bool{vfs.OpWrite: true, vfs.OpTruncate: true, vfs.OpSync: true, vfs.OpRename: true, vfs.OpRemove: true,
 	vfs.OpMkdir: true, vfs.OpSyncDir: true, vfs.OpCreate: true}
 
-// crashWhileMoving takes the picture of the disk before change number stop since the move began; it is true when the move
-// was done before.
+// crashWhileMoving crashes before the move's stop-th disk change. It reports whether the move finished first.
 func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -455,8 +455,8 @@ func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
 	return finished
 }
 
-// The controller hears of a move when the copy has everything, and the copy takes over only when metadata say so. A cancel
-// after that takes the report back.
+// A caught-up future replica is reported to the controller and promoted only after the metadata confirms it. Canceling
+// then reverts the assignment.
 func TestAMoveWaitsForTheController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
@@ -491,9 +491,8 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 	})
 }
 
-// A copy that holds records which were cut from the log is not promoted, even if the log's latest batches would fit
-// behind it.
-func TestADivergedCopyIsNotPromoted(t *testing.T) {
+// A future replica with records that the source truncated is not promoted, even if the source's next batches would fit.
+func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	t.Parallel()
 	n := moving(t)
 	n.create("t", 1)
@@ -518,8 +517,8 @@ func TestADivergedCopyIsNotPromoted(t *testing.T) {
 	}
 }
 
-// The controller has noted a move, and the log's own disk is gone before the swap: no empty log takes its place.
-func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
+// If the source disk is lost between the directory assignment and promotion, no empty log is created.
+func TestOrphanedFutureReplicaPreventsEmptyLog(t *testing.T) {
 	t.Parallel()
 	a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
 	with := func(o *Options) { o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"} }
@@ -543,7 +542,7 @@ func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
 	}
 }
 
-// A full disk at the swap ends the move, and the same wish begins another.
+// A full disk during promotion aborts the move, and repeating the request starts a new one.
 func TestAMoveThatFailsAtTheSwapCanBeRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := moving(t)

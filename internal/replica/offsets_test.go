@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// list asks the node for one offset of topic t.
+// list looks up one offset of topic t.
 func (n *node) list(ts int64, current int32) string {
 	n.t.Helper()
 	return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 11, Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: current, Timestamp: ts}}})
@@ -41,7 +41,8 @@ func TestE032_special_offsets(t *testing.T) {
 	}
 }
 
-// TestE033_latest_carries_the_leaders_epoch: after a reign without data it is the new epoch, not the last batch's.
+// TestE033_latest_carries_the_leaders_epoch: the latest offset carries the current leader epoch, even if that epoch has
+// no records.
 func TestE033_latest_carries_the_leaders_epoch(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -51,7 +52,8 @@ func TestE033_latest_carries_the_leaders_epoch(t *testing.T) {
 	}
 }
 
-// TestE034_by_time: the time of record 12 finds (12,ts,b), later than all nothing, 0 the first record.
+// TestE034_by_time: record 12's timestamp returns (12,ts,b), a future timestamp returns nothing, and 0 returns the
+// first record.
 func TestE034_by_time(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -62,7 +64,7 @@ func TestE034_by_time(t *testing.T) {
 	}
 }
 
-// TestE035_max_timestamp_finds_the_first: the largest timestamp at offsets 7 and 18 is answered with 7 and its epoch.
+// TestE035_max_timestamp_finds_the_first: if offsets 7 and 18 share the max timestamp, the result is 7 with its epoch.
 func TestE035_max_timestamp_finds_the_first(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -83,7 +85,7 @@ func TestE035_max_timestamp_finds_the_first(t *testing.T) {
 	}
 }
 
-// TestE036_unknown_negative_timestamps: -7, -3 at v6 and -6 at v10 are refused; -2 at v1 works.
+// TestE036_unknown_negative_timestamps: -7, -3 at v6 and -6 at v10 are rejected; -2 at v1 works.
 func TestE036_unknown_negative_timestamps(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -99,7 +101,7 @@ func TestE036_unknown_negative_timestamps(t *testing.T) {
 	}
 }
 
-// TestE037_the_same_partition_twice: every copy is refused, other partitions are answered.
+// TestE037_the_same_partition_twice: every duplicate fails, and the other partitions succeed.
 func TestE037_the_same_partition_twice(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -114,7 +116,7 @@ func TestE037_the_same_partition_twice(t *testing.T) {
 	}
 }
 
-// TestE038_list_offsets_checks_the_epoch: c-1 is 74, c+1 is 75.
+// TestE038_list_offsets_checks_the_epoch: epoch c-1 gets FENCED_LEADER_EPOCH and c+1 gets UNKNOWN_LEADER_EPOCH.
 func TestE038_list_offsets_checks_the_epoch(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -139,9 +141,9 @@ func TestE040_everything_deleted(t *testing.T) {
 	}
 }
 
-// TestE041_a_lagging_leader_answers_no_latest: a new leader whose high watermark has not reached its epoch start answers
-// 78 for latest until its followers have fetched, and what lies below the high watermark all the while.
-func TestE041_a_lagging_leader_answers_no_latest(t *testing.T) {
+// TestE041_a_lagging_leader_returns_offset_not_available: a new leader returns OFFSET_NOT_AVAILABLE for the latest offset until
+// its high watermark reaches the epoch start. Lookups below the high watermark still work.
+func TestE041_a_lagging_leader_returns_offset_not_available(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.register(1, 2)
@@ -167,8 +169,8 @@ func TestE041_a_lagging_leader_answers_no_latest(t *testing.T) {
 	}
 }
 
-// TestE042_asking_a_follower: a consumer is refused, the debug consumer answered.
-func TestE042_asking_a_follower(t *testing.T) {
+// TestE042_list_offsets_on_a_follower: a follower rejects a consumer but serves the debugging replica ID.
+func TestE042_list_offsets_on_a_follower(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
@@ -183,8 +185,8 @@ func TestE042_asking_a_follower(t *testing.T) {
 	}
 }
 
-// TestB092_end_offsets_of_old_epochs also is E-002 to E-008 and E-014: known, skipped, unknown and empty epochs; after
-// deletion below the first one; with a wrong current epoch; at a follower; nowhere.
+// TestB092_end_offsets_of_old_epochs also is E-002 to E-008 and E-014: it looks up known, skipped, unknown, empty and
+// deleted epochs, and covers a wrong current epoch, a follower and an unknown partition.
 func TestB092_end_offsets_of_old_epochs(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -216,15 +218,15 @@ func TestB092_end_offsets_of_old_epochs(t *testing.T) {
 	check(epochC, epochB, "(2,15)")
 	n.elect("t", 1)
 	n.elect("t", 1)
-	check(7, 6, "(5,20)") // E-014: an empty reign ends where it began
+	check(7, 6, "(5,20)") // E-014: an empty epoch ends at its start offset
 	check(7, 7, "(7,20)")
 	if r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "nowhere", CurrentLeaderEpoch: -1}})[0]; kind(r.Err) != "3" || r.Offset != -1 {
 		t.Errorf("unknown topic: %+v", r)
 	}
 }
 
-// TestDeleteRecords: -1 is the high watermark; other negatives and what lies above it are out of range; below the log
-// start is success without change; a compacted topic is refused; a log start inside a batch holds (B-035).
+// TestDeleteRecords: -1 means the high watermark; other negative or higher offsets are out of range. An offset below
+// the log start is a no-op, a compacted topic is rejected, and the log may start inside a batch (B-035).
 func TestDeleteRecords(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
@@ -250,8 +252,8 @@ func TestDeleteRecords(t *testing.T) {
 	}
 }
 
-// TestE056_delete_records_waits_for_the_followers: the low watermark is the least of all replicas; it is answered when the
-// follower's fetch says that it has moved, or timed out.
+// TestE056_delete_records_waits_for_the_followers: the low watermark is the minimum over all replicas. The request
+// completes when the follower reports its new log start offset, or times out.
 func TestE056_delete_records_waits_for_the_followers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)

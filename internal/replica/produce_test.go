@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// TestE045_required_acks: alone in the ISR a leader acknowledges 0, 1 and all at once and the high watermark is at the end; 2 and
-// other numbers are refused (E-045), and so is a partition that is not here or not known.
+// TestE045_required_acks: a sole ISR member completes acks 0, 1 and all immediately and advances the high watermark.
+// Other values (E-045) and unhosted or unknown partitions are rejected.
 func TestE045_required_acks(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -41,7 +41,7 @@ func TestE045_required_acks(t *testing.T) {
 	}
 }
 
-// TestProduceManyPartitions: batches are appended in the order of the request, and each stands or falls alone.
+// TestProduceManyPartitions: batches are appended in request order and succeed or fail independently.
 func TestProduceManyPartitions(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -57,8 +57,8 @@ func TestProduceManyPartitions(t *testing.T) {
 	}
 }
 
-// TestE044_under_min_isr: RF 2, min 2, one down: acks=all is refused with nothing written; acks=1 is written but stays
-// invisible, since the high watermark stands still; when the peer is back it becomes visible.
+// TestE044_under_min_isr: with one of two replicas down and min ISR 2, acks=all is rejected before the append. An
+// acks=1 record stays invisible until the follower returns.
 func TestE044_under_min_isr(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -129,8 +129,8 @@ func TestDelayedProduce(t *testing.T) {
 	}
 }
 
-// TestDelayedProduceTimesOut: without the follower the answer is 7 after the timeout, at once when that is 0 or too
-// many wait already.
+// TestDelayedProduceTimesOut: an unreplicated produce gets REQUEST_TIMED_OUT after its timeout, or immediately if that
+// is 0 or the purgatory is full.
 func TestDelayedProduceTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t, func(o *Options) { o.MaxWaiting = 1 })
@@ -156,8 +156,8 @@ func TestDelayedProduceTimesOut(t *testing.T) {
 	})
 }
 
-// TestE046_leadership_lost_while_waiting: acks=all in flight when another leads: 6, at once; a re-election of this broker
-// under a higher epoch goes on waiting, since nothing was cut.
+// TestE046_leadership_lost_while_waiting: a pending acks=all produce fails with NOT_LEADER_OR_FOLLOWER on a leader
+// change, but keeps waiting if the same broker is re-elected.
 func TestE046_leadership_lost_while_waiting(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -177,8 +177,8 @@ func TestE046_leadership_lost_while_waiting(t *testing.T) {
 	}
 }
 
-// TestNotEnoughReplicasAfterAppend: replicated, but by then the ISR has shrunk below min.insync.replicas: 20, and the
-// record stays.
+// TestNotEnoughReplicasAfterAppend: if the ISR falls below min.insync.replicas after the append, the produce fails but
+// the record stays.
 func TestNotEnoughReplicasAfterAppend(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -188,7 +188,7 @@ func TestNotEnoughReplicasAfterAppend(t *testing.T) {
 	n.setISR("t", 1)
 	n.configs["t"] = TopicConfig{MinISR: 1}
 	p := n.partition("t")
-	// The high watermark reaches the record while min is 1, the acknowledgement is judged when it is 2 again.
+	// Advance the high watermark under min ISR 1, then check the acknowledgement under min ISR 2.
 	p.mu.Lock()
 	p.state.SetMinISR(1)
 	p.advanceLocked(p.m.now())
@@ -275,8 +275,8 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 	})
 }
 
-// TestAppendCoordinator: written only in the epoch the coordinator was elected in, at the end it expects; watchers hear of the
-// high watermark; ReadLog gives back whole batches.
+// TestAppendCoordinator: appends require the coordinator's epoch and expected end offset, watchers receive the high
+// watermark, and ReadLog returns complete batches.
 func TestAppendCoordinator(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -323,8 +323,8 @@ func TestAppendCoordinator(t *testing.T) {
 	}
 }
 
-// TestConcurrentProduceFetchAndElections: producers, parked consumers, offset lookups and elections at once: every
-// acknowledged offset is given once and in order, and consumers see each offset once (run with -race).
+// TestConcurrentProduceFetchAndElections: under concurrent produces, fetches, lookups and elections, each offset is
+// assigned once, in order, and consumed once (run with -race).
 func TestConcurrentProduceFetchAndElections(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

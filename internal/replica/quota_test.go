@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/vfs"
 )
 
-// throttledPair is a leader and a follower of t with these rates, of which the replicas are throttled or not.
+// throttledPair returns a pair with the given rates. The flags select which replicas are throttled.
 func throttledPair(t *testing.T, rates Rates, leader, follower bool) *pair {
 	p := newPair(t)
 	for _, n := range []*node{p.l, p.f} {
@@ -24,8 +24,7 @@ func throttledPair(t *testing.T, rates Rates, leader, follower bool) *pair {
 	return p
 }
 
-// A follower out of sync is given what the leader's rate allows, and one in sync everything at once; a follower that is
-// behind takes what its own rate allows. Replicas that are not throttled are not held back by any rate.
+// The leader and follower quotas limit out-of-sync followers. In-sync and unthrottled replicas are not limited.
 func TestReplicationQuotas(t *testing.T) {
 	const bytes = 200_000
 	for name, c := range map[string]struct {
@@ -87,8 +86,9 @@ func sizedBatch(size int) []byte {
 	return b.Bytes()
 }
 
-// With flush.messages=1 the partitions of one answer are flushed side by side, and none is acknowledged before its own flush.
-func TestFollowerFlushesSideBySide(t *testing.T) {
+// With flush.messages=1, a response's partitions are flushed in parallel, and each is acknowledged only after its
+// flush.
+func TestFollowerFlushesInParallel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		fault := vfs.NewFault(p.f.fs)
@@ -151,7 +151,7 @@ func TestFollowerFlushesSideBySide(t *testing.T) {
 	})
 }
 
-// An hour in which replicas in sync took ten times the rate holds others back for seconds, not for nine hours.
+// An hour of in-sync traffic at ten times the quota delays other replicas by seconds, not hours.
 func TestDebtOfAThrottleIsBounded(t *testing.T) {
 	t.Parallel()
 	var r byteRate
@@ -166,7 +166,7 @@ func TestDebtOfAThrottleIsBounded(t *testing.T) {
 	}
 }
 
-// A partition that the leader's rate holds back delays no other in the same fetch: acks=all to those is answered at once.
+// A throttled partition does not delay acks=all on other partitions of the same fetch.
 func TestThrottledPartitionHoldsUpNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := throttledPair(t, Rates{Leader: 0, Follower: math.MaxInt64, Moves: math.MaxInt64}, true, false)

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// Records and bytes are counted once for all and once for their topic; a retry that was stored before counts as a
-// request only, and what failed as rejected.
+// Traffic is counted per broker and per topic. A duplicate counts only as a request, and a failed batch as rejected
+// bytes.
 func TestTrafficCounts(t *testing.T) {
 	t.Parallel()
 	var tr traffic
@@ -27,8 +27,7 @@ func TestTrafficCounts(t *testing.T) {
 	}
 }
 
-// However many topics there are, no more than the limit are listed: the busiest of those with traffic. Each keeps its
-// place until its last partition is gone.
+// Only the busiest topics are listed, up to the limit. Each stays listed until its last partition is removed.
 func TestTrafficListIsBounded(t *testing.T) {
 	t.Parallel()
 	var table trafficTable

@@ -27,13 +27,13 @@ func endOf(id int64, epoch int16, commit bool, coordinator int32) []byte {
 	return record.NewEndTxnBatch(record.EndTxnMarker{Commit: commit, ProducerID: id, ProducerEpoch: epoch, CoordinatorEpoch: coordinator}, 1000)
 }
 
-// mark appends a marker as its coordinator asks for it.
+// mark appends a transaction marker as a coordinator would.
 func (n *node) mark(topic string, timeout time.Duration, marker []byte) *DelayedProduce {
 	n.t.Helper()
 	return n.m.Produce(ProduceRequest{Acks: -1, Timeout: timeout, Origin: log.OriginCoordinator, Partitions: []ProducePartition{{Topic: topic, Records: marker}}})
 }
 
-// coordinatorOf answers in the place of a transaction coordinator.
+// fakeCoordinator is a stub transaction coordinator.
 type coordinatorOf struct {
 	asked   []TxnVerification
 	answers func(TxnVerification) []error
@@ -62,8 +62,8 @@ func (n *node) admitted(version int16, topics []string, batches ...[]byte) ([]Pr
 	return d.Results(), nil
 }
 
-// TestAdmitTransaction: the coordinator is asked once for the partitions in which the transaction is not open, and about
-// nothing else; each partition stands by its answer, and by what it says itself. From version 12 on it is asked to add.
+// TestAdmitTransaction: one verification request covers exactly the partitions without an open transaction, and each
+// gets its own result. From Produce v12, the partitions are added.
 func TestAdmitTransaction(t *testing.T) {
 	t.Parallel()
 	var c coordinatorOf
@@ -103,8 +103,7 @@ func TestAdmitTransaction(t *testing.T) {
 	}
 }
 
-// TestNoCoordinator: as long as there is no transaction coordinator nobody can confirm a transaction, and the producer is
-// to try again.
+// TestNoCoordinator: without a transaction coordinator, verification fails with a retriable error.
 func TestNoCoordinator(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -114,8 +113,8 @@ func TestNoCoordinator(t *testing.T) {
 	}
 }
 
-// TestB068_batch_behind_an_abort: after the marker that aborted its transaction a producer's next batch is not taken unless
-// it is verified anew, and the last stable offset stays at the high watermark; so is a batch whose verification was under way.
+// TestB068_batch_behind_an_abort: after an abort marker, a batch needs a new verification, even if one was in flight.
+// The last stable offset stays at the high watermark.
 func TestB068_batch_behind_an_abort(t *testing.T) {
 	t.Parallel()
 	var c coordinatorOf
@@ -148,8 +147,8 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 	stable("a marker in between", 3)
 }
 
-// TestMarkersWaitForReplicas: a marker counts when the in-sync replicas have it: until then the last stable offset stays, and
-// its coordinator waits, for as long as its time. With too few in sync it is not written.
+// TestMarkersWaitForReplicas: the last stable offset and the coordinator wait for the ISR to replicate a marker, up to
+// the timeout. Under min ISR, the marker is not written.
 func TestMarkersWaitForReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -203,8 +202,8 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 	})
 }
 
-// TestLateTransactions: a partition counts as one with a hanging transaction when that is open for longer than the longest
-// time there is and five minutes, since its producer was last heard of, and no more when it was ended.
+// TestLateTransactions: an open transaction counts as late once its producer has been idle for the maximum timeout plus
+// five minutes, until it ends.
 func TestLateTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t, func(o *Options) { o.TxnMaxTimeout = time.Minute })

@@ -59,9 +59,9 @@ func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 	}
 }
 
-// TestB044_a_parked_fetch_learns_of_a_new_epoch: a fetch that named the epoch in force when it was parked is fenced the moment
-// a higher one begins, also when the leader stays the same; one that named none goes on waiting.
-func TestB044_a_parked_fetch_learns_of_a_new_epoch(t *testing.T) {
+// TestB044_a_delayed_fetch_learns_of_a_new_epoch: a delayed fetch is fenced by a new leader epoch, even with the same
+// leader. A fetch without an epoch keeps waiting.
+func TestB044_a_delayed_fetch_learns_of_a_new_epoch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1)
@@ -82,9 +82,9 @@ func TestB044_a_parked_fetch_learns_of_a_new_epoch(t *testing.T) {
 	})
 }
 
-// TestAcknowledgementOfAnEarlierReign: a batch appended before this broker followed another for a while is never
-// acknowledged by a later reign, for it may have been cut: 6.
-func TestAcknowledgementOfAnEarlierReign(t *testing.T) {
+// TestAcknowledgementOfAnEarlierEpoch: a batch appended before a period as follower fails with NOT_LEADER_OR_FOLLOWER,
+// because it may have been truncated.
+func TestAcknowledgementOfAnEarlierEpoch(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
@@ -102,8 +102,7 @@ func TestAcknowledgementOfAnEarlierReign(t *testing.T) {
 	}
 }
 
-// TestProgressOfAnEarlierEpochDoesNotCount: a follower's fetch that was read under an epoch that has ended meanwhile is
-// refused.
+// TestProgressOfAnEarlierEpochDoesNotCount: follower progress read in an earlier leader epoch is rejected.
 func TestProgressOfAnEarlierEpochDoesNotCount(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -121,8 +120,8 @@ func TestProgressOfAnEarlierEpochDoesNotCount(t *testing.T) {
 	}
 }
 
-// TestAnAcknowledgementBeforeParkingIsNotMissed: the high watermark passes a batch after it was looked at and before its
-// watch is registered: Done is closed all the same.
+// TestAnAcknowledgementBeforeParkingIsNotMissed: a produce completes if the high watermark advances between the first
+// check and the watch registration.
 func TestAnAcknowledgementBeforeParkingIsNotMissed(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -132,7 +131,7 @@ func TestAnAcknowledgementBeforeParkingIsNotMissed(t *testing.T) {
 	d.pending = []*pendingAck{{d: d, p: n.partition("t"), result: &d.results[0], required: 1}}
 	d.park(time.Hour)
 	select {
-	case <-d.Done(): // not a moment later: something else might wake it in time
+	case <-d.Done(): // check immediately: an unrelated wakeup could hide the bug
 	default:
 		t.Fatal("parked, though acknowledged")
 	}
@@ -141,9 +140,9 @@ func TestAnAcknowledgementBeforeParkingIsNotMissed(t *testing.T) {
 	}
 }
 
-// TestDeletionBelowAParkedFetch: read_committed is parked at an open transaction when its records are deleted: the fetch
+// TestDeletionBelowADelayedFetch: read_committed is delayed at an open transaction when its records are deleted: the fetch
 // learns at once that its offset is out of range.
-func TestDeletionBelowAParkedFetch(t *testing.T) {
+func TestDeletionBelowADelayedFetch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1)
@@ -170,8 +169,8 @@ func TestDeletionBelowAParkedFetch(t *testing.T) {
 	})
 }
 
-// TestEverythingAtOnce: topics are made and deleted, leadership comes and goes, while producers, parked consumers, lookups
-// and deletions run: nothing hangs, every error is one of the protocol's, nothing stays parked (run with -race).
+// TestEverythingAtOnce: with concurrent topic changes, elections and requests, nothing hangs, all errors are protocol
+// errors, and the purgatory drains (run with -race).
 func TestEverythingAtOnce(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

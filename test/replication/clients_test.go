@@ -45,7 +45,7 @@ func firstOfProducer(t *testing.T, id int64, timeout time.Duration) *kmsg.Produc
 		Topics: []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: build.Bytes()}}}}}
 }
 
-// E-043: a follower answers Produce with NOT_LEADER_OR_FOLLOWER; from version 10 on it names the leader and its address.
+// E-043: a follower rejects Produce with NOT_LEADER_OR_FOLLOWER and, from version 10, the leader's ID and address.
 func TestE043_a_follower_names_the_leader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
@@ -64,8 +64,9 @@ func TestE043_a_follower_names_the_leader(t *testing.T) {
 	}
 }
 
-// E-041, E-046: a leader is killed with a record that one follower has and that is not acknowledged. The next leader tells
-// no latest offset while its high watermark lags (78, below version 5 5), and stores the producer's retry not a second time.
+// E-041, E-046: a leader is killed with an unacknowledged record on one follower. While the new leader's high watermark
+// lags, ListOffsets returns OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE before v5). The producer's retry is
+// deduplicated.
 func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
@@ -100,8 +101,8 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.equal("t", 6, 2, 3)
 }
 
-// B-146: a leader comes back with an empty disk. A client that knows only its address writes, and reads in a group all that
-// was acknowledged before and since.
+// B-146: a leader restarts with an empty disk. A client that bootstraps from it can produce, and consumes every
+// acknowledged record in a group.
 func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")

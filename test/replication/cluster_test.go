@@ -25,17 +25,17 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// patience is how long anything may take that ought to be quick, on a busy machine.
+// waitTimeout limits normally fast operations, with a margin for busy machines.
 const patience = 60 * time.Second
 
-// node is one process, and those that follow it on the same data.
+// node is a server process, restartable on the same data.
 type node struct {
 	harness.Node
 	t        testing.TB
 	id       int32
 	dirs     []string
 	settings []string
-	addr     string // of clients, empty for the controller
+	addr     string // client listener; empty for the controller
 	http     string
 }
 
@@ -50,7 +50,7 @@ type cluster struct {
 // slots bounds how many clusters run at once: a machine has few processors.
 var slots = make(chan struct{}, 6)
 
-// ports hands out addresses that nobody listens on.
+// ports returns n unused addresses.
 func ports(t testing.TB, n int) (addrs []string) {
 	t.Helper()
 	for range n {
@@ -168,7 +168,7 @@ func (n *node) metric(series string) string {
 	return ""
 }
 
-// until waits for what f looks for; f says what there is instead.
+// until polls f until it is done. f also describes the current state for the failure message.
 func (c *cluster) until(what string, f func() (done bool, instead string)) {
 	c.t.Helper()
 	harness.Eventually(c.t, patience, 20*time.Millisecond, func() error {
@@ -188,7 +188,7 @@ func do[T kmsg.Response](c *cluster, broker int32, req kmsg.Request) (T, error) 
 	if broker == 0 {
 		resp, err = c.client.Request(ctx, req)
 	} else {
-		// A connection that the broker's last process had may only be found closed now.
+		// Retry, since the pooled connection may belong to the broker's previous process.
 		resp, err = c.client.Broker(int(broker)).RetriableRequest(ctx, req)
 	}
 	if err != nil {
@@ -231,7 +231,7 @@ func (c *cluster) create(topic string, replicas []int32, set ...string) {
 	c.state(topic, func(s state) bool { return s.leader == replicas[0] && len(s.isr) == len(replicas) })
 }
 
-// state is what a broker says of a partition.
+// state is a partition's metadata as reported by a broker.
 type state struct {
 	err            int16
 	leader, epoch  int32
@@ -239,7 +239,7 @@ type state struct {
 	replicas       []int32
 }
 
-// describe asks a broker, 0 for any, about partition 0.
+// describe returns partition 0's state from a broker (0 for any).
 func (c *cluster) describe(broker int32, topic string) (state, error) {
 	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 	req.ResponsePartitionLimit = 100
@@ -257,7 +257,7 @@ func (c *cluster) describe(broker int32, topic string) (state, error) {
 	return state{err: p.ErrorCode, leader: p.LeaderID, epoch: p.LeaderEpoch, isr: p.ISR, elr: p.EligibleLeaderReplicas, last: p.LastKnownELR, replicas: p.Replicas}, nil
 }
 
-// state waits until every broker that runs tells what is wanted, and the same.
+// state waits until all running brokers report the same state and it satisfies wanted.
 func (c *cluster) state(topic string, wanted func(state) bool) (s state) {
 	c.t.Helper()
 	c.until("all brokers say what is wanted of "+topic, func() (bool, string) {

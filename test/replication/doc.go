@@ -1,3 +1,3 @@
-// Package replication tests what several brokers do together: real processes, one controller and two or three brokers,
-// over their own protocol, with kills and pauses. Each test has a cluster of its own.
+// Package replication tests replication and failover with real processes, which it kills and pauses. Each test runs
+// its own cluster of one controller and two or three brokers. The harness is in cluster_test.go.
 package replication

@@ -6,8 +6,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// E-015: the only replica's broker is stopped: Metadata from the other says LEADER_NOT_AVAILABLE, leader -1 and the next leader
-// epoch; when it is back, it leads in the epoch after that.
+// E-015: while the only replica is stopped, Metadata returns LEADER_NOT_AVAILABLE, leader -1 and the next leader epoch.
+// On restart it leads in the following epoch.
 func TestE015_the_only_replica_stops_and_returns(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)

@@ -12,7 +12,7 @@ import (
 
 const offsetsTopic = "__consumer_offsets"
 
-// coordinated is three brokers, of which 1 coordinates all groups and none is given up for being slow. Group "kept" has
+// coordinated starts three brokers with long failure timeouts, where broker 1 coordinates all groups. Group "kept" has
 // committed offset 5 of t-0.
 func coordinated(t *testing.T, set ...string) *cluster {
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
@@ -45,7 +45,7 @@ func describeOf(group string) kmsg.Request {
 	return &kmsg.DescribeGroupsRequest{Version: 5, Groups: []string{group}}
 }
 
-// brief is the error code of a coordinator's answer, and what else the tests look at.
+// brief formats a coordinator response's error code and the fields under test.
 func brief(resp kmsg.Response) string {
 	switch r := resp.(type) {
 	case *kmsg.JoinGroupResponse:
@@ -79,7 +79,7 @@ func brief(resp kmsg.Response) string {
 	return fmt.Sprint(resp)
 }
 
-// ask sends a request as it is, on a connection of its own, and does not wait for the answer.
+// sendAsync sends a request on a new connection and returns a channel for its brief response.
 func (c *cluster) ask(broker int32, req kmsg.Request) <-chan string {
 	c.t.Helper()
 	conn, err := probe.Dial(c.brokers[broker].addr, patience)
@@ -130,8 +130,8 @@ func (c *cluster) commitWithout3() <-chan string {
 	return answer
 }
 
-// G-055: the leader of the offsets partition moves while a join and a sync are parked: both are answered 16, and the next
-// coordinator has their groups Stable in the old generation.
+// G-055: when the offsets partition's leader moves, a pending JoinGroup and SyncGroup get NOT_COORDINATOR. The new
+// coordinator loads their groups as Stable in the old generation.
 func TestG055_the_coordinator_moves(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t)
@@ -148,7 +148,7 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 			second = m.MemberID
 		}
 	}
-	// Nothing shows a parked sync, except that it displaces the member's earlier one.
+	// A pending SyncGroup is observable only when it displaces the member's previous one.
 	parked, other := c.ask(1, syncOf("syncing", second, 2)), c.ask(1, syncOf("syncing", second, 2))
 	select {
 	case <-parked:
@@ -171,8 +171,8 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 	}
 }
 
-// G-056: a coordinator that is loading (it waits for a follower to have what it has read) answers Heartbeat with 0 and
-// everything else with 14.
+// G-056: a loading coordinator (waiting for a follower) accepts Heartbeat and returns COORDINATOR_LOAD_IN_PROGRESS for
+// all other requests.
 func TestG056_a_loading_coordinator(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t)
@@ -197,8 +197,8 @@ func TestG056_a_loading_coordinator(t *testing.T) {
 	c.says(2, beat, "25")
 }
 
-// G-057: the offsets partition falls below min.insync.replicas with a commit under way: join, sync and commit are answered
-// 15, a stable OffsetFetch 16, and nothing that was refused is visible, then or later.
+// G-057: if the offsets partition falls below min.insync.replicas during a commit, join, sync and commit get
+// COORDINATOR_NOT_AVAILABLE and a stable OffsetFetch gets NOT_COORDINATOR. Rejected writes never become visible.
 func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t, "min.insync.replicas=3")

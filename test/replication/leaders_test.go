@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// rounds is how often a loop goes round: few, or as many as ROUNDS says.
+// rounds returns the ROUNDS environment variable, or few if it is unset.
 func rounds(few int) int {
 	if n, err := strconv.Atoi(os.Getenv("ROUNDS")); err == nil {
 		return n
@@ -21,9 +21,9 @@ func rounds(few int) int {
 	return few
 }
 
-// E-008: a follower that is asked where an epoch ends answers 6 to the right current epoch, 74 to an older and 75 to a
-// newer one.
-func TestE008_a_follower_is_asked_for_an_epochs_end(t *testing.T) {
+// E-008: OffsetForLeaderEpoch on a follower returns NOT_LEADER_OR_FOLLOWER for the current epoch, FENCED_LEADER_EPOCH
+// for an older one and UNKNOWN_LEADER_EPOCH for a newer one.
+func TestE008_offset_for_leader_epoch_on_a_follower(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.create("t", []int32{1, 2})
@@ -49,8 +49,7 @@ func TestE008_a_follower_is_asked_for_an_epochs_end(t *testing.T) {
 	}
 }
 
-// E-016: a follower that stands still leaves the in-sync set and comes back into it: the leader epoch is the same
-// throughout.
+// E-016: a paused follower leaves and rejoins the ISR without a leader epoch change.
 func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, "replica.lag.time.max.ms=1000", "broker.session.timeout.ms=60000")
@@ -77,8 +76,8 @@ func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
 	}
 }
 
-// E-047: what acks=all has acknowledged survives clean failovers in a random order, and is there, at the offset that
-// was told. Its producer retries without an id; that nothing is there twice is B-128.
+// E-047: acks=all records survive random clean failovers at their acknowledged offsets. The producer is not idempotent;
+// B-128 checks for duplicates.
 func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -110,8 +109,7 @@ func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 	}
 }
 
-// unclean leads a topic into the state of E-054: broker 2 was stopped when it had 90 records, broker 1 went on to 120 and
-// is killed.
+// unclean sets up E-054: broker 2 stops at 90 records, and broker 1 is killed at 120.
 func unclean(t *testing.T, allowed string) *cluster {
 	c := newCluster(t, 2, "unclean.leader.election.enable="+allowed)
 	c.create("t", []int32{1, 2})
@@ -124,9 +122,8 @@ func unclean(t *testing.T, allowed string) *cluster {
 	return c
 }
 
-// E-054: broker 2 has 90 of the leader's 120 records when the leader is killed, and unclean elections are allowed: it leads
-// from 90 in a higher epoch. The old leader, once back, cuts its log to 90, joins the in-sync set and is equal. The
-// election is counted and told, and so is what it cost, with the offsets.
+// E-054: broker 2, with 90 of 120 records, is elected uncleanly in a higher epoch. The old leader truncates to 90 and
+// rejoins the ISR with an identical log. Metrics and logs report the election and the lost offsets.
 func TestE054_unclean_election(t *testing.T) {
 	t.Parallel()
 	c := unclean(t, "true")
@@ -155,8 +152,8 @@ func TestE054_unclean_election(t *testing.T) {
 	}
 }
 
-// E-055: the same with unclean elections forbidden: there is no leader, produce and fetch fail with an error that passes;
-// when the old leader is back all 120 records are there.
+// E-055: with unclean elections disabled, the partition stays offline with retriable errors until the old leader
+// returns with all 120 records.
 func TestE055_no_unclean_election(t *testing.T) {
 	t.Parallel()
 	c := unclean(t, "false")
@@ -180,8 +177,8 @@ func TestE055_no_unclean_election(t *testing.T) {
 	}
 }
 
-// E-059: a follower that comes back with an empty disk is not in the in-sync set before it has caught up under its new
-// broker epoch; a change of the set that names its old one is refused with 107.
+// E-059: a follower with a wiped disk rejoins the ISR only after catching up under its new broker epoch. An ISR change
+// with the old epoch gets INELIGIBLE_REPLICA.
 func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
@@ -201,7 +198,7 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	}
 }
 
-// E-068: the first five rows of the table of eligible leaders, as DescribeTopicPartitions tells them.
+// E-068: DescribeTopicPartitions reports the first five steps of the ELR scenario.
 func TestE068_eligible_leaders(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -230,7 +227,7 @@ func TestE068_eligible_leaders(t *testing.T) {
 	c.brokers[2].stop()
 	row("2 is fenced", 1, []int32{1}, []int32{2}, nil)
 	c.brokers[1].stop()
-	// 3 comes back to tell what the controller has decided: it is not eligible.
+	// Restart broker 3, which is not eligible, to query the partition state.
 	c.brokers[3].start()
 	row("1 is fenced", -1, nil, []int32{1, 2}, []int32{1})
 	c.brokers[2].start()
@@ -241,8 +238,8 @@ func TestE068_eligible_leaders(t *testing.T) {
 	c.equal("t", 5, 1, 2, 3)
 }
 
-// E-069: both that were eligible are killed with -9, so nobody is known to have everything: the last known leader leads
-// again once it is back, though unclean elections are off, and says that it does so uncleanly.
+// E-069: after both eligible replicas are killed, the last known leader is re-elected even with unclean elections
+// disabled, and reports an unclean election.
 func TestE069_the_last_known_leader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -271,8 +268,8 @@ func TestE069_the_last_known_leader(t *testing.T) {
 	c.equal("t", 5, 1, 2, 3)
 }
 
-// E-111: a transaction marker of a coordinator whose epoch is older than the last one stored is refused with 52, also by
-// the next leader. DescribeProducers is answered by a follower, and with 6 by a broker without a replica.
+// E-111: a marker with a stale coordinator epoch gets TRANSACTION_COORDINATOR_FENCED, even after a failover.
+// DescribeProducers works on a follower and returns NOT_LEADER_OR_FOLLOWER on a non-replica.
 func TestE111_markers_of_an_old_coordinator(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
@@ -318,8 +315,8 @@ func TestE111_markers_of_an_old_coordinator(t *testing.T) {
 	}
 }
 
-// E-112: the leader of the offsets partition is killed while offsets are committed: what is fetched is always an offset with
-// the epoch that was committed with it, and one that is not older than the last that was acknowledged.
+// E-112: when the coordinator is killed during commits, a fetched offset always has its own leader epoch and is no
+// older than the last acknowledged commit.
 func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")
@@ -427,9 +424,8 @@ func (c *cluster) alive() (ids []int32) {
 	return ids
 }
 
-// B-127: the leader is paused, a new one is waited for and written to, that one is paused too and the first resumed, again
-// and again, now and then without a record in between. In the end the replicas are equal byte for byte, all are in sync,
-// and each acknowledged record is there once, at the offset that was told.
+// B-127: leaders are repeatedly paused and replaced, sometimes with no writes in between. The replicas end identical
+// and in sync, with each acknowledged record stored once at its returned offset.
 func TestB127_fast_leader_changes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=1200", "replica.lag.time.max.ms=2000")

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// load is clients that write and read t-0 all the while.
+// load is a set of clients that continuously produce to and consume t-0.
 type load struct {
 	*cluster
 	seeds            []string
@@ -25,11 +25,11 @@ type load struct {
 	enough           atomic.Bool
 
 	mu   sync.Mutex
-	told map[int64]string   // what was acknowledged, by offset
-	seen []map[int64]string // what each reader has got
+	told map[int64]string   // acknowledged values, by offset
+	seen []map[int64]string // values consumed by each reader
 }
 
-// load starts two idempotent producers, and a reader in each group; that of "" assigns itself the partition.
+// load starts two idempotent producers and one reader per group. Group "" uses manual assignment.
 func (c *cluster) load(groups ...string) *load {
 	l := &load{cluster: c, told: map[int64]string{}}
 	for _, b := range c.brokers {
@@ -148,7 +148,8 @@ func (l *load) consumed() {
 	}
 }
 
-// census ends the writing: the brokers and the readers have just what was acknowledged, at the offsets that were told.
+// verify stops the producers and checks that brokers and readers have exactly the acknowledged records at their
+// offsets.
 func (l *load) census(brokers ...int32) {
 	l.t.Helper()
 	l.enough.Store(true)
@@ -166,8 +167,8 @@ func (l *load) census(brokers ...int32) {
 	}
 }
 
-// E-070: a partition moves from brokers 1 and 2 to 2 and 3 under load: the leader epoch rises when 1 leaves, no record is
-// lost, and a consumer that reads along is told of no truncation.
+// E-070: reassigning from brokers 1 and 2 to 2 and 3 under load bumps the leader epoch and loses no records. A
+// concurrent consumer sees no truncation.
 func TestE070_reassignment_under_load(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000")
@@ -189,8 +190,8 @@ func TestE070_reassignment_under_load(t *testing.T) {
 	}
 }
 
-// B-128: brokers are killed and paused under idempotent producers, a reader on its own and one in a group that commits by
-// itself: each value is there once, at the offset that was told, and no reader skips one or goes back without a rebalance.
+// B-128: under broker kills and pauses, each idempotently produced value is stored once at its returned offset. Neither
+// a standalone nor an auto-committing group consumer skips records or rewinds without a rebalance.
 func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=3000", "min.insync.replicas=2")

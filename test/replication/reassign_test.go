@@ -10,14 +10,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
-// reassign moves partition 0 to the replicas; none cancels its move.
+// reassign reassigns partition 0, or cancels its reassignment if replicas is empty.
 func (c *cluster) reassign(topic string, replicas ...int32) error {
 	answers, err := kadm.NewClient(c.client).AlterPartitionAssignments(c.t.Context(), kadm.AlterPartitionAssignmentsReq{topic: {0: replicas}})
 	return errors.Join(err, answers[topic][0].Err)
 }
 
-// M-052 with real followers: a move waits for a new replica that is down, is listed, cancelled (85 the second time) and
-// replaced; it ends by itself when all new replicas have copied the log. Only the loss of a replica raises the leader epoch.
+// M-052 with real followers: a reassignment to a stopped broker can be listed, canceled (NO_REASSIGNMENT_IN_PROGRESS
+// the second time) and replaced. It completes when the new replicas catch up. Only removing a replica bumps the leader
+// epoch.
 func TestM052_reassignments_with_real_followers(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 5)
@@ -63,7 +64,7 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 	}
 }
 
-// M-052 with a replica that is to stay and is down: a move to as many replicas ends without it, one to fewer waits for it.
+// M-052 with a retained replica down: a reassignment completes without it, unless it lowers the replication factor.
 func TestM052_a_replica_that_stays_is_down(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 5, "broker.session.timeout.ms=300000")

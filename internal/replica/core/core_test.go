@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 )
 
-// The epoch cache most vectors are told on: E = {2:20, 3:35, 6:50, 7:80}, log end 100.
+// vectorEpochs returns the epoch cache of most vectors: E = {2:20, 3:35, 6:50, 7:80}, log end 100.
 func vectorEpochs() epoch.Cache {
 	return caches(2, 20, 3, 35, 6, 50, 7, 80)
 }
@@ -63,7 +63,7 @@ func fetchAt(t failer, s *State, id int32, offset, end int64, at time.Time) {
 	}
 }
 
-// kind names an error the way the tables do.
+// kind formats an error as its protocol code.
 func kind(err error) string {
 	for _, k := range []struct {
 		err  error
@@ -85,8 +85,9 @@ func kind(err error) string {
 	return err.Error()
 }
 
-// TestCommonCheckComparesTheEpochBeforeTheRole: a leader at epoch 5 takes an absent or equal epoch; older is 74, newer
-// 75. A follower at 5 answers 74 and 75 just so, and 6 only to 5.
+// TestCommonCheckComparesTheEpochBeforeTheRole: leaders and followers return FENCED_LEADER_EPOCH (74) for an older
+// epoch and UNKNOWN_LEADER_EPOCH (75) for a newer one. A follower returns NOT_LEADER_OR_FOLLOWER (6) only after that
+// check.
 func TestCommonCheckComparesTheEpochBeforeTheRole(t *testing.T) {
 	t.Parallel()
 	leader := leaderState(t, 5, 1, 0, 1).Role()
@@ -150,8 +151,8 @@ func TestFetchPrecedence(t *testing.T) {
 		{consumer, -2, 94, -2, "read<95"}, // any negative epoch is absent in Fetch
 		{DebugConsumerID, -1, 94, -1, "read<95"},
 		{FutureReplicaID, -1, 99, -1, "read<100"},
-		{9, 7, 90, 7, "75"}, // no replica of ours, epoch given
-		{9, -1, 90, 7, "6"}, // and not given
+		{9, 7, 90, 7, "75"}, // not a replica, with an epoch
+		{9, -1, 90, 7, "6"}, // not a replica, without an epoch
 	} {
 		q := FetchQuery{ReplicaID: c.id, CurrentLeaderEpoch: c.current, FetchOffset: c.offset, LastFetchedEpoch: c.last, MayReadFollower: true}
 		if got := fetchOutcome(role, q, vectorPositions, vectorEpochs()); got != c.want {
@@ -179,8 +180,8 @@ func fetchOutcome(r *Role, q FetchQuery, pos Positions, epochs epoch.Cache) stri
 	}
 }
 
-// TestFetchFromAFollower: consumers that know how may read a follower, up to its high watermark; older ones and
-// other replicas may not.
+// TestFetchFromAFollower: KIP-392 consumers may read a follower up to its high watermark; older consumers and other
+// replicas may not.
 func TestFetchFromAFollower(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
@@ -197,7 +198,7 @@ func TestFetchFromAFollower(t *testing.T) {
 	}
 }
 
-// TestFetchBelowTheLocalLogStart: a replica is told that the offset moved to tiered storage, a consumer is served.
+// TestFetchBelowTheLocalLogStart: a replica gets OFFSET_MOVED_TO_TIERED_STORAGE, and a consumer is served.
 func TestFetchBelowTheLocalLogStart(t *testing.T) {
 	t.Parallel()
 	role := leaderState(t, 7, 1, 80, 1, 2).Role()
@@ -332,7 +333,8 @@ func TestE036_negative_timestamps_by_version(t *testing.T) {
 	}
 }
 
-// TestOffsetForLeaderEpochVectors: endOffsetFor on E at a leader of epoch 7; 74 and 75 when the current epoch is off.
+// TestOffsetForLeaderEpochVectors: end offsets on cache E at leader epoch 7, including fenced and unknown current
+// epochs.
 func TestOffsetForLeaderEpochVectors(t *testing.T) {
 	t.Parallel()
 	role := leaderState(t, 7, 1, 80, 1).Role()
@@ -408,7 +410,7 @@ func TestE067_high_watermark_table(t *testing.T) {
 	step("expansion committed", 15)
 }
 
-// adopt lets the controller accept a change. A shrink counts when metadata has brought it.
+// adopt simulates the controller accepting a change. A shrink is delivered through metadata.
 func adopt(t failer, s *State, c AlterPartition) {
 	t.Helper()
 	var isr []int32
@@ -438,8 +440,8 @@ func TestSoleMemberAdvancesAtOnce(t *testing.T) {
 	}
 }
 
-// TestNewLeaderWaitsForItsFollowers: after taking over, unknown follower ends hold the high watermark where it is;
-// taking a higher epoch while leading keeps what is known; an ISR change of the same epoch resets nothing.
+// TestNewLeaderWaitsForItsFollowers: unknown follower offsets hold back a new leader's high watermark. An epoch bump or
+// ISR change under the same leader keeps the followers' progress.
 func TestNewLeaderWaitsForItsFollowers(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
@@ -469,9 +471,9 @@ func TestNewLeaderWaitsForItsFollowers(t *testing.T) {
 	}
 }
 
-// TestFollowerStartsWhereItsHistoryIs: at its end with its latest epoch; without any epoch at its high watermark, cut to
-// it; the fetcher restarts only when the leader epoch rose.
-func TestFollowerStartsWhereItsHistoryIs(t *testing.T) {
+// TestFollowerStartPosition: a follower fetches from its log end with its latest epoch, or truncates to its
+// high watermark if it has none. The fetcher restarts only on a new leader epoch.
+func TestFollowerStartPosition(t *testing.T) {
 	t.Parallel()
 	both := []int32{1, 2}
 	pos := Positions{HighWatermark: 7, End: 10}
@@ -516,8 +518,8 @@ func TestE060_no_expansion_below_the_epoch_start(t *testing.T) {
 	}
 }
 
-// TestE058_a_restarted_follower_counts_only_under_its_new_epoch: broker 2 comes back with an empty disk (40 -> 55); a
-// fetch of the old process at 1000 arrives late: 6, not counted, not added (KIP-903).
+// TestE058_a_restarted_follower_counts_only_under_its_new_epoch: after broker 2 restarts with an empty disk (epoch 40
+// to 55), a delayed fetch from the old process is rejected and does not expand the ISR (KIP-903).
 func TestE058_a_restarted_follower_counts_only_under_its_new_epoch(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
@@ -553,8 +555,8 @@ func TestE058_a_restarted_follower_counts_only_under_its_new_epoch(t *testing.T)
 	}
 }
 
-// A change of the in-sync set names each member under the epoch in which it fetched, not the one that is registered since:
-// the controller refuses a member that has restarted, and with it perhaps lost what it had (KIP-903).
+// An ISR change carries the broker epoch with which each member fetched, so that the controller can reject one that has
+// since restarted (KIP-903).
 func TestISRChangeNamesTheEpochsThatFetched(t *testing.T) {
 	t.Parallel()
 	s := NewState(1, "t", 0, 1)
@@ -597,8 +599,8 @@ func TestExpansionNeedsALiveBroker(t *testing.T) {
 	}
 }
 
-// TestLastCaughtUp: a fetch at the leader's end counts from now; one that reaches the end of the previous fetch counts
-// from then; others do not count.
+// TestLastCaughtUp: a fetch at the leader's log end sets the time to now. One that reaches the previous fetch's log end
+// sets it to that fetch's time.
 func TestLastCaughtUp(t *testing.T) {
 	t.Parallel()
 	s := leaderState(t, 0, 1, 0, 1, 2)
@@ -628,7 +630,7 @@ func TestLastCaughtUp(t *testing.T) {
 	}
 }
 
-// TestAlterPartitionReactions: what the leader does with each answer of the controller.
+// TestAlterPartitionReactions: the leader's reaction to each AlterPartition error code.
 func TestAlterPartitionReactions(t *testing.T) {
 	t.Parallel()
 	all := []int32{1, 2}
@@ -665,7 +667,7 @@ func TestAlterPartitionReactions(t *testing.T) {
 		if wantISR := map[bool]int{true: 2, false: 1}[c.want == AlterAdopted]; len(s.Role().ISR) != wantISR {
 			t.Errorf("code %d: committed ISR %v", c.code, s.Role().ISR)
 		}
-		// Metadata moves on; a late answer changes nothing.
+		// After a metadata update, a late response is ignored.
 		s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 9, Replicas: all, ISR: all}, 10, t0)
 		if got := s.AlterPartitionDone(sent, AlterRefused, LeaderAndISR{}); got != AlterIgnored || s.Role().PartitionEpoch != 9 {
 			t.Errorf("a late answer was taken: %d", got)
@@ -673,9 +675,8 @@ func TestAlterPartitionReactions(t *testing.T) {
 	}
 }
 
-// TestRepeatedDecisionKeepsTheChangeInFlight: a decision that arrives once more, by metadata after the answer to
-// AlterPartition, does not end the next change, which the controller may have committed: the replica that joins by it
-// still holds back the high watermark (P5). Once adopted, the answer counts.
+// TestRepeatedDecisionKeepsTheChangeInFlight: metadata that repeats an applied change does not clear the next pending
+// expansion, so the joining replica still holds back the high watermark (P5).
 func TestRepeatedDecisionKeepsTheChangeInFlight(t *testing.T) {
 	t.Parallel()
 	all := []int32{1, 2, 3}
@@ -704,7 +705,8 @@ func TestRepeatedDecisionKeepsTheChangeInFlight(t *testing.T) {
 	adopt(t, s, second)
 }
 
-// TestAcknowledgement: acks=all is complete at the high watermark; with too small a maximal ISR by then it is 20.
+// TestAcknowledgement: acks=all completes at the high watermark, with NOT_ENOUGH_REPLICAS_AFTER_APPEND if the maximal
+// ISR is too small.
 func TestAcknowledgement(t *testing.T) {
 	t.Parallel()
 	s := leaderState(t, 0, 2, 0, 1, 2)
@@ -727,7 +729,7 @@ func TestAcknowledgement(t *testing.T) {
 	}
 }
 
-// TestLowWatermark is the least log start of the leader and its live followers, unknown while one has not told.
+// TestLowWatermark checks the minimum log start offset of the live replicas, which is unknown until all have reported.
 func TestLowWatermark(t *testing.T) {
 	t.Parallel()
 	s := leaderState(t, 0, 1, 0, 1, 2, 3)
@@ -759,9 +761,9 @@ func TestFollowerTakesHighWatermarkAndLogStart(t *testing.T) {
 	}
 }
 
-// 4.1: a leader that hears of its next reign, and never of the other's between them, takes nothing that it knew of its
-// followers for granted: they may have cut what they had to the other's log. In neighbouring reigns they cannot have.
-func TestLeaderAgainAfterAReignItMissed(t *testing.T) {
+// 4.1: a leader that skips an epoch discards its followers' progress, because they may have truncated to another
+// leader's log. It keeps the progress across consecutive epochs.
+func TestSkippedEpochResetsFollowerProgress(t *testing.T) {
 	t.Parallel()
 	replicas := []int32{1, 2, 3}
 	for _, c := range []struct {
@@ -774,7 +776,7 @@ func TestLeaderAgainAfterAReignItMissed(t *testing.T) {
 		if hw, _ := s.NextHighWatermark(90, 120, t0, lag, allAlive); hw != 100 {
 			t.Fatalf("high watermark %d in epoch 5, want 100", hw)
 		}
-		// Broker 3 left the in-sync set: it does not hold the high watermark back any more, and broker 2 does by what it has.
+		// Broker 3 left the ISR, so only broker 2 limits the high watermark.
 		next := LeaderAndISR{Leader: 1, LeaderEpoch: c.epoch, PartitionEpoch: 3, Replicas: replicas, ISR: []int32{1, 2}}
 		if _, ok := s.BecomeLeader(next, 120, t0); !ok {
 			t.Fatal("leadership refused")

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// model is a second, dumber leader: it keeps every fetch ever made and works everything out anew from them.
+// model is a naive reference leader that recomputes its state from the full fetch history.
 type model struct {
 	end, hw  int64
 	minISR   int
@@ -26,7 +26,7 @@ type modelFetch struct {
 	at                time.Time
 }
 
-// lastCaughtUp walks the whole history: each fetch proves the replica equal to the leader now, or as of a fetch before.
+// lastCaughtUp computes the last caught-up time from the full fetch history.
 func (m *model) lastCaughtUp(id int32) time.Time {
 	var best time.Time
 	if m.startISR[id] {
@@ -55,7 +55,7 @@ func (m *model) slow(id int32) bool {
 	return m.endOf(id) != m.end && m.now.After(m.lastCaughtUp(id).Add(lag))
 }
 
-// advance moves the high watermark one offset at a time while everyone who counts has the record below it.
+// advance raises the high watermark one offset at a time while all relevant replicas have the record.
 func (m *model) advance() {
 	if len(m.isr) < m.minISR {
 		return
@@ -71,9 +71,9 @@ func (m *model) advance() {
 	}
 }
 
-// TestHighWatermarkAndISRAgreeWithADumberImplementation drives a leader of four replicas and the model with the same
-// produces, fetches, fencings, passing time and controller answers, and compares high watermark, ISR and proposals after each.
-func TestHighWatermarkAndISRAgreeWithADumberImplementation(t *testing.T) {
+// TestHighWatermarkAndISRMatchModel drives a leader of four replicas and the model with the same
+// produces, fetches, fencings, passing time and controller responses, and compares high watermark, ISR and proposals after each.
+func TestHighWatermarkAndISRMatchModel(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		replicas := []int32{1, 2, 3, 4}
@@ -101,7 +101,7 @@ func TestHighWatermarkAndISRAgreeWithADumberImplementation(t *testing.T) {
 			"fence": func(t *rapid.T) { id := rapid.Int32Range(2, 4).Draw(t, "id"); m.fenced[id] = !m.fenced[id] },
 			"fetch": func(t *rapid.T) {
 				id := rapid.Int32Range(2, 4).Draw(t, "id")
-				// Mostly forward, now and then back: an unclean follower may have been cut.
+				// Occasionally move backwards, as after a truncation.
 				at := rapid.Int64Range(max(0, m.endOf(id)-1), m.end).Draw(t, "at")
 				m.history[id] = append(m.history[id], modelFetch{at, m.end, m.now})
 				fetchAt(t, s, id, at, m.end, m.now)

@@ -11,13 +11,13 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 )
 
-// simRecord is a record in a simulated log: who wrote it in which epoch, and a number that no other record has.
+// simRecord is a uniquely numbered record with its leader epoch.
 type simRecord struct {
 	epoch  int32
 	number int
 }
 
-// simBroker is a broker with its log, the replication state on top, and what its metadata says.
+// simBroker is a broker's log, replication state and metadata.
 type simBroker struct {
 	id      int32
 	up      bool
@@ -58,14 +58,14 @@ func (b *simBroker) asks() FollowPosition {
 	return p
 }
 
-// simFetch is a Fetch on its way: it may arrive when both sides have moved on.
+// simFetch is an in-flight Fetch, which may be stale on arrival.
 type simFetch struct {
 	from, to    int32
 	brokerEpoch int64
 	asked       FollowPosition
 }
 
-// cluster is three brokers, a controller that only elects cleanly, and what is on its way between them.
+// cluster is three brokers, a controller that elects only cleanly, and the in-flight messages.
 type cluster struct {
 	t         *rapid.T
 	now       time.Time
@@ -97,7 +97,7 @@ func (c *cluster) draw(name string) *simBroker {
 	return c.brokers[rapid.Int32Range(1, 3).Draw(c.t, name)]
 }
 
-// learn lets a broker take over the controller's present decision.
+// learn applies the controller's current state to a broker.
 func (c *cluster) learn(b *simBroker) {
 	if c.truth.Leader == b.id {
 		start, ok := b.state.BecomeLeader(c.truth, b.end(), c.now)
@@ -107,7 +107,7 @@ func (c *cluster) learn(b *simBroker) {
 				c.t.Fatal(err)
 			}
 			b.epochs = next
-			// The heart of the matter: whoever is elected cleanly has every committed record.
+			// Main invariant: a cleanly elected leader has every committed record.
 			for offset, number := range c.committed {
 				if int64(offset) >= b.end() || b.records[offset].number != number {
 					c.t.Fatalf("broker %d leads epoch %d without committed record %d at offset %d", b.id, c.truth.LeaderEpoch, number, offset)
@@ -126,7 +126,7 @@ func (c *cluster) learn(b *simBroker) {
 	}
 }
 
-// advance moves a leader's high watermark; what it passes is committed and must never differ from what was before.
+// advance raises a leader's high watermark and checks that committed records never change.
 func (c *cluster) advance(b *simBroker) {
 	next, ok := b.state.NextHighWatermark(b.hw, b.end(), c.now, lag, c.lookup)
 	if !ok {
@@ -144,7 +144,7 @@ func (c *cluster) advance(b *simBroker) {
 	}
 }
 
-// decide is one change of the controller's record.
+// decide applies one partition change on the controller.
 func (c *cluster) decide(change func(*LeaderAndISR)) {
 	next := c.truth
 	next.ISR = slices.Clone(next.ISR)
@@ -198,7 +198,7 @@ func (c *cluster) start(b *simBroker) {
 	c.learn(b)
 }
 
-// arrive answers the i-th fetch on its way.
+// arrive delivers the i-th in-flight fetch.
 func (c *cluster) arrive(i int) {
 	f := c.fetches[i]
 	c.fetches = slices.Delete(c.fetches, i, i+1)
@@ -227,7 +227,7 @@ func (c *cluster) arrive(i int) {
 			c.advance(leader)
 		}
 	}
-	// The answer reaches only the process that asked.
+	// Only the incarnation that sent the fetch receives the response.
 	if !follower.up || follower.epoch != f.brokerEpoch || follower.state.Role().Kind != RoleFollower || follower.failed {
 		return
 	}
@@ -252,7 +252,7 @@ func (c *cluster) arrive(i int) {
 	}
 }
 
-// alter lets the controller judge the i-th change on its way, and the answer reach the leader, or be lost.
+// alter delivers the i-th in-flight ISR change. The response may be lost.
 func (c *cluster) alter(i int) {
 	change := c.changes[i]
 	c.changes = slices.Delete(c.changes, i, i+1)
@@ -286,7 +286,7 @@ func (c *cluster) alter(i int) {
 	}
 }
 
-// check holds what must be true of the logs at any time.
+// check verifies the log invariants.
 func (c *cluster) check() {
 	for _, a := range c.brokers {
 		if a.hw > a.end() || a.hw < 0 {
@@ -312,7 +312,7 @@ func (c *cluster) check() {
 }
 
 // TestNoCommittedRecordIsLost drives three brokers through crashes, clean elections, delayed metadata, delayed and late
-// fetches and lost AlterPartition answers, at any min.insync.replicas: replicas that share (offset, epoch) share all before
+// fetches and lost AlterPartition responses, at any min.insync.replicas: replicas that share (offset, epoch) share all before
 // it (P4), and a record that a high watermark has passed is in the log of every later leader (P5). At the end, with
 // everyone up, all logs become equal. One planted bug in the core takes up to a thousand runs to show.
 func TestNoCommittedRecordIsLost(t *testing.T) {
@@ -383,7 +383,7 @@ func runCluster(t *rapid.T) {
 		"wait": func(t *rapid.T) { c.now = c.now.Add(time.Duration(rapid.IntRange(1, 40).Draw(t, "s")) * time.Second) },
 		"":     func(*rapid.T) { c.check() },
 	})
-	// Everyone comes back and is left alone.
+	// Restart all brokers and stop injecting faults.
 	for _, id := range []int32{1, 2, 3} {
 		if b := c.brokers[id]; !b.up {
 			c.start(b)

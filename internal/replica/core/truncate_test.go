@@ -9,14 +9,14 @@ import (
 	"github.com/stelelog/stele/internal/epoch"
 )
 
-// copyOf is a log without records: what truncation looks at.
+// logOutline holds a log's offsets and epochs, without records.
 type copyOf struct {
 	epochs            epoch.Cache
 	logStart, hw, end int64
 }
 
-// exchange lets a follower fetch from a leader until they agree, and says what happened, in the words of the table. A
-// follower that is at the same place twice ends with "for ever".
+// exchange fetches until the follower matches the leader and returns a trace. It ends with "for ever" if a position
+// repeats.
 func exchange(f, l *copyOf) []string {
 	role := &Role{Topic: "t", Kind: RoleLeader, LeaderAndISR: LeaderAndISR{Leader: 1, Replicas: []int32{1, 2}}}
 	lpos := Positions{LogStart: l.logStart, LocalLogStart: l.logStart, HighWatermark: l.end, LastStable: l.end, End: l.end}
@@ -79,8 +79,8 @@ func wantExchange(t *testing.T, f, l copyOf, end int64, epochs epoch.Cache, want
 	}
 }
 
-// TestT1_nothing_is_cut_above_the_high_watermark: a follower with HW 7 below its end 10 just goes on fetching.
-func TestT1_nothing_is_cut_above_the_high_watermark(t *testing.T) {
+// TestT1_nothing_is_truncated_above_the_high_watermark: a follower with HW 7 below its end 10 just goes on fetching.
+func TestT1_nothing_is_truncated_above_the_high_watermark(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(0, 0), hw: 7, end: 10}, copyOf{epochs: caches(0, 0, 1, 10), end: 12}, 10, caches(0, 0),
 		"fetch(10,0) ok")
@@ -93,7 +93,7 @@ func TestT2_same_end_other_history(t *testing.T) {
 		"fetch(2,0) diverges (0,1)", "cut 1", "fetch(1,0) ok")
 }
 
-// TestT3_two_steps: an epoch the follower never saw takes it to its own greatest lower one first.
+// TestT3_two_steps: for an unknown diverging epoch, the follower first truncates to the end of its next lower epoch.
 func TestT3_two_steps(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(1, 0, 3, 20), end: 30}, copyOf{epochs: caches(1, 0, 2, 15, 4, 28), end: 40}, 15, caches(1, 0),
@@ -107,7 +107,7 @@ func TestT4_leader_begins_above(t *testing.T) {
 		"fetch(30,3) out of range", "start over at 100", "fetch(100,-1) ok")
 }
 
-// TestT5_no_epochs_on_either_side: out of range, then cut to the leader's end.
+// TestT5_no_epochs_on_either_side: the fetch is out of range, and the follower truncates to the leader's log end.
 func TestT5_no_epochs_on_either_side(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{hw: 120, end: 120}, copyOf{end: 90}, 90, epoch.Cache{},
@@ -121,15 +121,15 @@ func TestT6_ahead_in_the_same_epoch(t *testing.T) {
 		"fetch(120,3) diverges (3,90)", "cut 90", "fetch(90,3) ok")
 }
 
-// TestT7_an_empty_reign_is_forgotten: no data is cut, but the follower's own empty epoch 8 goes.
-func TestT7_an_empty_reign_is_forgotten(t *testing.T) {
+// TestT7_an_empty_epoch_is_forgotten: the follower's empty epoch 8 is removed, and no records are truncated.
+func TestT7_an_empty_epoch_is_forgotten(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(7, 0, 8, 100), end: 100}, copyOf{epochs: caches(7, 0, 9, 100), end: 150}, 100, caches(7, 0),
 		"fetch(100,8) diverges (7,100)", "cut 100", "fetch(100,7) ok")
 }
 
-// TestT8_interleaved_reigns: five diverging answers and five cuts.
-func TestT8_interleaved_reigns(t *testing.T) {
+// TestT8_interleaved_epochs: five diverging responses cause five truncations.
+func TestT8_interleaved_epochs(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(0, 0, 2, 10, 4, 20, 6, 30, 8, 40), end: 50},
 		copyOf{epochs: caches(0, 0, 1, 5, 3, 15, 5, 25, 7, 35, 9, 45), end: 60}, 5, caches(0, 0),
@@ -140,15 +140,15 @@ func TestT8_interleaved_reigns(t *testing.T) {
 		"fetch(10,0) diverges (0,5)", "cut 5", "fetch(5,0) ok")
 }
 
-// TestT9_own_end_of_the_epoch_is_lower: cut to the own end of epoch 1, not to the leader's.
+// TestT9_own_end_of_the_epoch_is_lower: the follower truncates to its own end of epoch 1, which is below the leader's.
 func TestT9_own_end_of_the_epoch_is_lower(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(1, 0, 4, 10, 5, 20), end: 25}, copyOf{epochs: caches(1, 0, 6, 12), end: 30}, 10, caches(1, 0),
 		"fetch(25,5) diverges (1,12)", "cut 10", "fetch(10,1) ok")
 }
 
-// TestT10_a_lost_cache_at_the_leader_loops: a leader that forgot epoch 5 and its own cannot say more than out of range;
-// this is why a lost cache is rebuilt.
+// TestT10_a_lost_cache_at_the_leader_loops: a leader without its epoch cache returns OFFSET_OUT_OF_RANGE forever, which
+// is why a lost cache is rebuilt.
 func TestT10_a_lost_cache_at_the_leader_loops(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, copyOf{epochs: caches(1, 0, 5, 20), end: 30}, copyOf{epochs: caches(1, 0, 4, 20), end: 40}, 30, caches(1, 0, 5, 20),
@@ -179,9 +179,9 @@ func TestTruncationRows(t *testing.T) {
 	}
 }
 
-// TestE065_unknown_answers_are_no_offsets: -1 as latest or earliest means back off, never truncate; and the vectors out
-// of range.
-func TestE065_unknown_answers_are_no_offsets(t *testing.T) {
+// TestE065_unknown_offsets_cause_backoff: an unknown (-1) latest or earliest offset causes a backoff, never a
+// truncation. Also covers the out-of-range vectors.
+func TestE065_unknown_offsets_cause_backoff(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		end, latest, earliest int64
@@ -197,8 +197,9 @@ func TestE065_unknown_answers_are_no_offsets(t *testing.T) {
 	}
 }
 
-// TestE064_what_a_follower_does_with_an_answer: the table of answers, and that an answer to another question is ignored.
-func TestE064_what_a_follower_does_with_an_answer(t *testing.T) {
+// TestE064_follower_step_by_response: each fetch response maps to the expected step, and a stale response is
+// ignored.
+func TestE064_follower_step_by_response(t *testing.T) {
 	t.Parallel()
 	now := FollowPosition{FetchOffset: 100, CurrentLeaderEpoch: 5, LastFetchedEpoch: 4}
 	for _, c := range []struct {
