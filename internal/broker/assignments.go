@@ -37,9 +37,9 @@ func newAssignments(id int32, logger *slog.Logger) *assignments {
 }
 
 // add queues an assignment without blocking.
-func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
+func (a *assignments) add(key kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
-	a.pending[place] = dir
+	a.pending[key] = dir
 	a.mu.Unlock()
 	select {
 	case a.wake <- struct{}{}:
@@ -52,21 +52,21 @@ func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	batch := map[kafka.TopicIDPartition]kafka.UUID{}
-	for place, dir := range a.pending {
+	for key, dir := range a.pending {
 		if len(batch) == assignmentsPerRequest {
 			break
 		}
-		batch[place] = dir
+		batch[key] = dir
 	}
 	return batch
 }
 
 // settled dequeues a completed assignment unless a newer one has replaced it.
-func (a *assignments) settled(place kafka.TopicIDPartition, dir kafka.UUID) {
+func (a *assignments) settled(key kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.pending[place] == dir {
-		delete(a.pending, place)
+	if a.pending[key] == dir {
+		delete(a.pending, key)
 	}
 }
 
@@ -103,25 +103,25 @@ func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition
 	if err != nil {
 		return false
 	}
-	answer := resp.(*kmsg.AssignReplicasToDirsResponse)
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+	response := resp.(*kmsg.AssignReplicasToDirsResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		a.logger.Warn("AssignReplicasToDirs failed; retrying", "replicas", len(batch), "cause", err)
 		return false
 	}
 	all := true
-	for _, dir := range answer.Directories {
+	for _, dir := range response.Directories {
 		for _, topic := range dir.Topics {
 			for _, p := range topic.Partitions {
-				place := kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: p.Partition}
+				key := kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: p.Partition}
 				switch err := kerr.ErrorForCode(p.ErrorCode); err {
 				case nil:
 				case kerr.UnknownTopicID, kerr.UnknownTopicOrPartition, kerr.NotLeaderForPartition:
-					a.logger.Info("dropping directory assignment: replica is no longer on this broker", "topicId", place.TopicID, "partition", place.Partition, "cause", err)
+					a.logger.Info("dropping directory assignment: replica is no longer on this broker", "topicId", key.TopicID, "partition", key.Partition, "cause", err)
 				default:
 					all = false
 					continue
 				}
-				a.settled(place, dir.ID)
+				a.settled(key, dir.ID)
 			}
 		}
 	}
@@ -132,11 +132,11 @@ func (a *assignments) request(batch map[kafka.TopicIDPartition]kafka.UUID) *kmsg
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = a.id, a.epoch()
 	byDir := map[kafka.UUID]map[kafka.UUID][]int32{}
-	for place, dir := range batch {
+	for key, dir := range batch {
 		if byDir[dir] == nil {
 			byDir[dir] = map[kafka.UUID][]int32{}
 		}
-		byDir[dir][place.TopicID] = append(byDir[dir][place.TopicID], place.Partition)
+		byDir[dir][key.TopicID] = append(byDir[dir][key.TopicID], key.Partition)
 	}
 	for dir, topics := range byDir {
 		d := kmsg.NewAssignReplicasToDirsRequestDirectory()

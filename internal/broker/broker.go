@@ -59,21 +59,21 @@ type Options struct {
 	FullDirectories func() [][16]byte
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
-	OnStanding func(trouble string)
+	OnStanding func(problem string)
 	Logger     *slog.Logger
 }
 
 // Broker manages this node's broker role in the cluster. Create it with New, then call Start once.
 type Broker struct {
-	opts       Options
-	channel    *channel // for the broker's own requests
-	forwarding *channel // for client requests, so that they cannot delay heartbeats
-	observer   *observer
-	builder    *imageBuilder
-	life       *lifecycle
-	producers  producerIDs
-	places     *assignments
-	inSync     *inSyncChanges
+	opts        Options
+	channel     *channel // for the broker's own requests
+	forwarding  *channel // for client requests, so that they cannot delay heartbeats
+	observer    *observer
+	builder     *imageBuilder
+	life        *lifecycle
+	producers   producerIDs
+	assignments *assignments
+	inSync      *isrChanges
 
 	image     atomic.Pointer[metadata.Image]
 	published chan struct{} // closed at the first publication
@@ -99,9 +99,9 @@ func New(opts Options) *Broker {
 	b.life.image = b.known
 	b.life.applied = func() int64 { return b.known().Offset() }
 	b.producers.allocate, b.producers.wanted = b.allocateProducerIDs, make(chan struct{}, 1)
-	b.places = newAssignments(opts.NodeID, opts.Logger)
-	b.places.do, b.places.epoch = b.channel.Do, b.Epoch
-	b.inSync = newInSyncChanges(opts.NodeID)
+	b.assignments = newAssignments(opts.NodeID, opts.Logger)
+	b.assignments.do, b.assignments.epoch = b.channel.Do, b.Epoch
+	b.inSync = newISRChanges(opts.NodeID)
 	b.inSync.do, b.inSync.epoch = b.channel.Do, b.Epoch
 	return b
 }
@@ -121,7 +121,7 @@ func (b *Broker) Start() {
 	b.running.Go(func() {
 		select {
 		case <-b.life.caughtUp: // assignments need a broker epoch
-			b.places.run(ctx)
+			b.assignments.run(ctx)
 		case <-ctx.Done():
 		}
 	})
@@ -155,8 +155,8 @@ func (b *Broker) Ready(ctx context.Context) error {
 			break // registered; catching up includes log recovery, which has no time limit
 		}
 		reason := "no controller responded"
-		if refused := b.life.refused.Load(); refused != nil {
-			reason = *refused
+		if rejected := b.life.rejected.Load(); rejected != nil {
+			reason = *rejected
 		} else if b.observer.otherCluster.Load() {
 			reason = "the controllers have another cluster.id than " + b.opts.ClusterID
 		}
@@ -242,7 +242,7 @@ func (b *Broker) State() State { return b.life.State() }
 
 // Rejection returns why the controller rejects this broker's registration or heartbeats, or "".
 func (b *Broker) Refused() string {
-	if reason := b.life.refused.Load(); reason != nil {
+	if reason := b.life.rejected.Load(); reason != nil {
 		return *reason
 	}
 	return ""
@@ -277,7 +277,7 @@ func (b *Broker) Controller(ctx context.Context, req kmsg.Request) (kmsg.Respons
 // ReportDirectory queues a replica's directory assignment for the controller, without blocking. kafka.DirLost marks its
 // log as unusable.
 func (b *Broker) ReportPlace(topic kafka.UUID, partition int32, dir kafka.UUID) {
-	b.places.add(kafka.TopicIDPartition{TopicID: topic, Partition: partition}, dir)
+	b.assignments.add(kafka.TopicIDPartition{TopicID: topic, Partition: partition}, dir)
 }
 
 // SetOfflineDirs reports all log directories that have failed since startup. The broker fails if the controller does
@@ -286,7 +286,7 @@ func (b *Broker) SetOfflineDirs(dirs [][16]byte) {
 	b.life.setOffline(dirs)
 	if timeout := b.opts.LogDirFailureTimeout; timeout > 0 {
 		time.AfterFunc(timeout, func() {
-			if int(b.life.noted.Load()) < len(dirs) {
+			if int(b.life.ackedOffline.Load()) < len(dirs) {
 				b.fail(fmt.Errorf("the controller did not acknowledge the failed log directories within %s (log.dir.failure.timeout.ms)", timeout))
 			}
 		})
@@ -298,7 +298,7 @@ func (b *Broker) SetCordonedDirs(dirs [][16]byte) { b.life.setCordoned(dirs) }
 
 // shutdownControllerTimeout is how long a controlled shutdown waits without any controller response. It allows for one
 // election, but is short because the whole cluster may be stopping.
-const shutdownPatience = 2 * time.Second
+const shutdownControllerTimeout = 2 * time.Second
 
 // ErrShutdownTimeout means that the controller did not approve a controlled shutdown within ShutdownTimeout.
 var ErrShutdownTimeout = errors.New("controlled shutdown did not finish in time")
@@ -324,8 +324,8 @@ func (b *Broker) ControlledShutdown(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case now := <-look.C:
-			heard := time.Unix(0, b.life.answered.Load())
-			if now.Sub(began) > shutdownPatience && now.Sub(heard) > shutdownPatience {
+			heard := time.Unix(0, b.life.lastResponse.Load())
+			if now.Sub(began) > shutdownControllerTimeout && now.Sub(heard) > shutdownControllerTimeout {
 				return ErrNoController
 			}
 		}

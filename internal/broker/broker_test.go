@@ -66,17 +66,17 @@ func hasTopic(name string) func(*metadata.Image) bool {
 
 func startBroker(t *testing.T, f *fakeController) (*Broker, *published) {
 	t.Helper()
-	return startBrokerThatTells(t, f, nil)
+	return startBrokerWithHealth(t, f, nil)
 }
 
-func startBrokerThatTells(t *testing.T, f *fakeController, onStanding func(string)) (*Broker, *published) {
+func startBrokerWithHealth(t *testing.T, f *fakeController, onHealthChange func(string)) (*Broker, *published) {
 	t.Helper()
 	p := &published{moved: make(chan struct{})}
 	b := New(Options{
 		NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 		Controllers:       []Controller{{ID: -1, Addr: f.listener.Addr().String()}},
 		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second, QuorumRequestTimeout: 2 * time.Second,
-		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onStanding,
+		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onHealthChange,
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	b.Start()
@@ -304,13 +304,13 @@ func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 	f := newFakeController(t)
 	f.append(true, version(), unfenced())
 	told := make(chan string, 8)
-	b, p := startBrokerThatTells(t, f, func(trouble string) { told <- trouble })
+	b, p := startBrokerWithHealth(t, f, func(problem string) { told <- problem })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := b.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
-	f.leadAnew()
+	f.nextEpoch()
 	f.append(true, topic("a", 1))
 	p.until(t, "topic a exists", hasTopic("a"))
 	if id, epoch := b.QuorumLeader(); id != 1 || epoch != 2 {
@@ -322,9 +322,9 @@ func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 	}{{77, "STALE_BROKER_EPOCH"}, {0, ""}} {
 		f.change(func() { f.heartbeatCode = step.code })
 		select {
-		case trouble := <-told:
-			if !strings.Contains(trouble, step.want) || step.want == "" && trouble != "" {
-				t.Fatalf("told %q, want %q", trouble, step.want)
+		case problem := <-told:
+			if !strings.Contains(problem, step.want) || step.want == "" && problem != "" {
+				t.Fatalf("told %q, want %q", problem, step.want)
 			}
 		case <-ctx.Done():
 			t.Fatalf("code %d was not told", step.code)
@@ -374,7 +374,7 @@ func TestRecordThatDoesNotFitIsFatal(t *testing.T) {
 func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
-	f.refusePlaces = 1
+	f.rejectAssignments = 1
 	f.append(true, version(), unfenced())
 	b, _ := startBroker(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -390,8 +390,8 @@ func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 	deadline := time.After(10 * time.Second)
 	for {
 		f.mu.Lock()
-		told, grown := len(f.places), f.grown
-		newest := f.places[kafka.TopicIDPartition{TopicID: kafka.UUID{0: 7}, Partition: 5}]
+		told, grown := len(f.assigned), f.grown
+		newest := f.assigned[kafka.TopicIDPartition{TopicID: kafka.UUID{0: 7}, Partition: 5}]
 		f.mu.Unlock()
 		if told == 3000 {
 			if newest != two {
@@ -410,7 +410,7 @@ func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 // A broker fails only if the controller does not acknowledge a failed log directory in time.
 func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 	t.Parallel()
-	for _, refused := range []bool{false, true} {
+	for _, rejected := range []bool{false, true} {
 		f := newFakeController(t)
 		b, p := startBroker(t, f)
 		f.append(true, version(), topic("a", 1), unfenced())
@@ -418,17 +418,17 @@ func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 		if err := b.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if refused {
+		if rejected {
 			f.change(func() { f.heartbeatCode = kerr.NotController.Code })
 		}
 		b.SetOfflineDirs([][16]byte{{9}})
 		select {
 		case err := <-b.Failed():
-			if !refused || !strings.Contains(err.Error(), "log.dir.failure.timeout.ms") {
-				t.Errorf("refused %v: %v", refused, err)
+			if !rejected || !strings.Contains(err.Error(), "log.dir.failure.timeout.ms") {
+				t.Errorf("refused %v: %v", rejected, err)
 			}
 		case <-time.After(2 * time.Second):
-			if refused {
+			if rejected {
 				t.Error("the broker goes on")
 			}
 		}

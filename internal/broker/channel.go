@@ -134,7 +134,7 @@ func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 	if addr == "" {
 		return nil, errControllerUnknown
 	}
-	if conn := c.present(addr); conn != nil {
+	if conn := c.cached(addr); conn != nil {
 		return conn, nil
 	}
 	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
@@ -155,7 +155,7 @@ func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
 }
 
 // cached returns the existing connection to addr, or nil. It closes a connection to another address.
-func (c *channel) present(addr string) *wire.Conn {
+func (c *channel) cached(addr string) *wire.Conn {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn != nil && c.addr != addr {

@@ -21,24 +21,24 @@ type fakeController struct {
 	listener net.Listener // nil: it is reached by pipes only
 	serving  sync.WaitGroup
 
-	mu            sync.Mutex
-	grown         chan struct{} // closed and replaced when the log or a rule changes
-	log           []record.Batch
-	end, hw       int64
-	epoch         int32
-	snapshot      []byte
-	snapshotID    [2]int64 // end offset, epoch
-	diverge       *kmsg.FetchResponseTopicPartitionDivergingEpoch
-	notController int   // number of registrations to fail with NOT_CONTROLLER
-	registerCode  int16 // error code for registrations
-	heartbeatCode int16 // error code for heartbeats
-	wantShutdown  bool
-	registrations int
-	refusePlaces  int                                   // number of AssignReplicasToDirs requests to reject
-	places        map[kafka.TopicIDPartition]kafka.UUID // directory assignments received
-	asked         []string                              // FetchSnapshot requests: end offset, epoch, position, leader epoch
-	onPiece       func(position int64)                  // called without the lock before each FetchSnapshot response
-	conns         map[net.Conn]bool
+	mu                sync.Mutex
+	grown             chan struct{} // closed and replaced when the log or a rule changes
+	log               []record.Batch
+	end, hw           int64
+	epoch             int32
+	snapshot          []byte
+	snapshotID        [2]int64 // end offset, epoch
+	diverge           *kmsg.FetchResponseTopicPartitionDivergingEpoch
+	notController     int   // number of registrations to fail with NOT_CONTROLLER
+	registerCode      int16 // error code for registrations
+	heartbeatCode     int16 // error code for heartbeats
+	wantShutdown      bool
+	registrations     int
+	rejectAssignments int                                   // number of AssignReplicasToDirs requests to reject
+	assigned          map[kafka.TopicIDPartition]kafka.UUID // directory assignments received
+	requested         []string                              // FetchSnapshot requests: end offset, epoch, position, leader epoch
+	onChunk           func(position int64)                  // called without the lock before each FetchSnapshot response
+	conns             map[net.Conn]bool
 }
 
 func newFakeController(t *testing.T) *fakeController {
@@ -125,7 +125,7 @@ func (f *fakeController) serve(conn net.Conn) {
 			f.t.Errorf("%T: %v", req, err)
 			return
 		}
-		resp := f.answer(req)
+		resp := f.response(req)
 		resp.SetVersion(header.Version)
 		out := wire.AppendFrame(nil, func(b []byte) []byte {
 			return resp.AppendTo(wire.AppendResponseHeader(b, header.Key, header.CorrelationID, resp.IsFlexible()))
@@ -136,7 +136,7 @@ func (f *fakeController) serve(conn net.Conn) {
 	}
 }
 
-func (f *fakeController) answer(req kmsg.Request) kmsg.Response {
+func (f *fakeController) response(req kmsg.Request) kmsg.Response {
 	switch req := req.(type) {
 	case *kmsg.ApiVersionsRequest:
 		resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
@@ -191,7 +191,7 @@ func (f *fakeController) register(req *kmsg.BrokerRegistrationRequest) kmsg.Resp
 }
 
 func (f *fakeController) fetch(req *kmsg.FetchRequest) kmsg.Response {
-	asked := req.Topics[0].Partitions[0]
+	requested := req.Topics[0].Partitions[0]
 	deadline := time.NewTimer(time.Duration(req.MaxWaitMillis) * time.Millisecond)
 	defer deadline.Stop()
 	for expired := false; ; {
@@ -202,20 +202,20 @@ func (f *fakeController) fetch(req *kmsg.FetchRequest) kmsg.Response {
 		p.HighWatermark = f.hw
 		news := true
 		switch {
-		case asked.CurrentLeaderEpoch < f.epoch:
+		case requested.CurrentLeaderEpoch < f.epoch:
 			p.ErrorCode = 74
 			p.HighWatermark = -1
-		case f.snapshot != nil && asked.FetchOffset == 0:
+		case f.snapshot != nil && requested.FetchOffset == 0:
 			p.SnapshotID.EndOffset, p.SnapshotID.Epoch = f.snapshotID[0], int32(f.snapshotID[1])
 		case f.diverge != nil:
 			p.DivergingEpoch, f.diverge = *f.diverge, nil
 		default:
 			for _, batch := range f.log {
-				if batch.BaseOffset() >= asked.FetchOffset {
+				if batch.BaseOffset() >= requested.FetchOffset {
 					p.RecordBatches = append(p.RecordBatches, batch...)
 				}
 			}
-			news = len(p.RecordBatches) > 0 || f.hw > asked.HighWatermark
+			news = len(p.RecordBatches) > 0 || f.hw > requested.HighWatermark
 		}
 		grown := f.grown
 		f.mu.Unlock()
@@ -242,25 +242,25 @@ func (f *fakeController) fetch(req *kmsg.FetchRequest) kmsg.Response {
 }
 
 func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Response {
-	asked := req.Topics[0].Partitions[0]
-	if f.onPiece != nil {
-		f.onPiece(asked.Position)
+	requested := req.Topics[0].Partitions[0]
+	if f.onChunk != nil {
+		f.onChunk(requested.Position)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked = append(f.asked, fmt.Sprintf("%d-%d at %d in %d", asked.SnapshotID.EndOffset, asked.SnapshotID.Epoch, asked.Position, asked.CurrentLeaderEpoch))
+	f.requested = append(f.requested, fmt.Sprintf("%d-%d at %d in %d", requested.SnapshotID.EndOffset, requested.SnapshotID.Epoch, requested.Position, requested.CurrentLeaderEpoch))
 	resp := req.ResponseKind().(*kmsg.FetchSnapshotResponse)
 	p := kmsg.NewFetchSnapshotResponseTopicPartition()
-	p.SnapshotID.EndOffset, p.SnapshotID.Epoch = asked.SnapshotID.EndOffset, asked.SnapshotID.Epoch
+	p.SnapshotID.EndOffset, p.SnapshotID.Epoch = requested.SnapshotID.EndOffset, requested.SnapshotID.Epoch
 	p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = 1, f.epoch
 	switch {
-	case asked.CurrentLeaderEpoch < f.epoch:
+	case requested.CurrentLeaderEpoch < f.epoch:
 		p.ErrorCode = 74
-	case asked.SnapshotID.EndOffset != f.snapshotID[0]:
+	case requested.SnapshotID.EndOffset != f.snapshotID[0]:
 		p.ErrorCode = 98
 	default:
-		p.Size, p.Position = int64(len(f.snapshot)), asked.Position
-		p.Bytes = f.snapshot[asked.Position:min(asked.Position+100, p.Size)] // chunks ignore batch boundaries
+		p.Size, p.Position = int64(len(f.snapshot)), requested.Position
+		p.Bytes = f.snapshot[requested.Position:min(requested.Position+100, p.Size)] // chunks ignore batch boundaries
 	}
 	topic := kmsg.NewFetchSnapshotResponseTopic()
 	topic.Topic = kafka.MetadataTopic
@@ -270,13 +270,13 @@ func (f *fakeController) fetchSnapshot(req *kmsg.FetchSnapshotRequest) kmsg.Resp
 }
 
 // nextEpoch starts a new quorum epoch.
-func (f *fakeController) leadAnew() { f.change(func() { f.epoch++ }) }
+func (f *fakeController) nextEpoch() { f.change(func() { f.epoch++ }) }
 
 func (f *fakeController) assign(req *kmsg.AssignReplicasToDirsRequest) kmsg.Response {
 	resp := req.ResponseKind().(*kmsg.AssignReplicasToDirsResponse)
 	f.change(func() {
-		if f.refusePlaces > 0 {
-			f.refusePlaces--
+		if f.rejectAssignments > 0 {
+			f.rejectAssignments--
 			resp.ErrorCode = 77
 			return
 		}
@@ -287,10 +287,10 @@ func (f *fakeController) assign(req *kmsg.AssignReplicasToDirsRequest) kmsg.Resp
 				t := kmsg.NewAssignReplicasToDirsResponseDirectoryTopic()
 				t.TopicID = topic.TopicID
 				for _, partition := range topic.Partitions {
-					if f.places == nil {
-						f.places = map[kafka.TopicIDPartition]kafka.UUID{}
+					if f.assigned == nil {
+						f.assigned = map[kafka.TopicIDPartition]kafka.UUID{}
 					}
-					f.places[kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: partition.Partition}] = dir.ID
+					f.assigned[kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: partition.Partition}] = dir.ID
 					p := kmsg.NewAssignReplicasToDirsResponseDirectoryTopicPartition()
 					p.Partition = partition.Partition
 					t.Partitions = append(t.Partitions, p)

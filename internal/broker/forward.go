@@ -34,14 +34,14 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer := resp.(*kmsg.EnvelopeResponse)
-	switch answer.ErrorCode {
+	response := resp.(*kmsg.EnvelopeResponse)
+	switch response.ErrorCode {
 	case 0:
-		return answer.ResponseData, nil
+		return response.ResponseData, nil
 	case kerr.UnsupportedVersion.Code:
 		return nil, ErrVersionUnknownToController
 	default:
-		return nil, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(answer.ErrorCode))
+		return nil, fmt.Errorf("forwarding to the controller: %w", kerr.ErrorForCode(response.ErrorCode))
 	}
 }
 

@@ -45,8 +45,8 @@ type leaderEndpoint struct {
 	conn    *wire.Conn
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
-	told    map[kafka.TopicIDPartition]replica.FollowQuery
-	room    []byte // response buffer, reused across fetches
+	sent    map[kafka.TopicIDPartition]replica.FollowQuery
+	buf     []byte // response buffer, reused across fetches
 }
 
 var errLeaderUnknown = errors.New("broker is unregistered, fenced or has no inter-broker listener")
@@ -90,23 +90,23 @@ func (l *leaderEndpoint) Close() {
 		l.conn.Close()
 		l.conn = nil
 	}
-	l.beginAnew()
+	l.resetSession()
 }
 
 // resetSession makes the next request a full fetch. It keeps the session ID so that the leader frees the old cache
 // slot.
-func (l *leaderEndpoint) beginAnew() { l.epoch, l.told = 0, nil }
+func (l *leaderEndpoint) resetSession() { l.epoch, l.sent = 0, nil }
 
 // forgetSession is like resetSession, for when the leader no longer has the session.
-func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.told = 0, 0, nil }
+func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.sent = 0, 0, nil }
 
-func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, room *[]byte) (kmsg.Response, error) {
+func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte) (kmsg.Response, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
 	limited, cancel := context.WithTimeout(ctx, wait+l.o.SocketTimeout)
 	defer cancel()
-	resp, err := l.conn.RequestInto(limited, req, room)
+	resp, err := l.conn.RequestInto(limited, req, buf)
 	if err != nil {
 		l.Close() // the abandoned response would block the next request
 		return nil, err
@@ -115,25 +115,25 @@ func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait tim
 }
 
 // Fetch implements replica.Leader.
-func (l *leaderEndpoint) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]replica.Followed, error) {
+func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQuery) ([]replica.Followed, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
-	resp, err := l.request(ctx, l.fetchRequest(asked), l.o.MaxWait, &l.room)
+	resp, err := l.request(ctx, l.fetchRequest(requested), l.o.MaxWait, &l.buf)
 	if err != nil {
 		return nil, err
 	}
-	answer := resp.(*kmsg.FetchResponse)
-	if len(answer.Topics) == 0 {
-		l.room = nil // an idle follower does not keep the megabytes that it needed to catch up
+	response := resp.(*kmsg.FetchResponse)
+	if len(response.Topics) == 0 {
+		l.buf = nil // an idle follower does not keep the megabytes that it needed to catch up
 	}
-	return l.take(answer)
+	return l.handleResponse(response)
 }
 
 // handleResponse updates the session state and converts the partition results.
-func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, error) {
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
-		l.beginAnew()
+func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica.Followed, error) {
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		l.resetSession()
 		switch {
 		case errors.Is(err, kerr.FetchSessionIDNotFound):
 			l.forgetSession()
@@ -143,12 +143,12 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 		}
 		return nil, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	if l.session = answer.SessionID; l.session == 0 {
+	if l.session = response.SessionID; l.session == 0 {
 		l.forgetSession() // the leader did not create a session
 	}
 	var out []replica.Followed
-	for i := range answer.Topics {
-		t := &answer.Topics[i]
+	for i := range response.Topics {
+		t := &response.Topics[i]
 		for k := range t.Partitions {
 			p := &t.Partitions[k]
 			f := replica.Followed{TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset, Records: p.RecordBatches}
@@ -163,7 +163,7 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 }
 
 // fetchRequest builds a full fetch if there is no session, and otherwise an incremental one.
-func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRequest {
+func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.ReplicaState.ID, req.ReplicaState.Epoch = l.broker.opts.NodeID, l.broker.opts.NodeID, l.broker.Epoch()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(l.o.MaxWait.Milliseconds()), l.o.MinBytes, l.o.ResponseMaxBytes
@@ -172,11 +172,11 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	if l.epoch <= 0 {
 		l.epoch = 1
 	}
-	told := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(asked))
-	for _, q := range asked {
+	sent := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(requested))
+	for _, q := range requested {
 		key := kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
-		told[key] = q
-		if before, ok := l.told[key]; ok && before == q {
+		sent[key] = q
+		if before, ok := l.sent[key]; ok && before == q {
 			continue
 		}
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].TopicID != [16]byte(q.TopicID) {
@@ -191,8 +191,8 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 		t.Partitions = append(t.Partitions, p)
 	}
 	var gone []kafka.TopicIDPartition
-	for key := range l.told {
-		if _, ok := told[key]; !ok {
+	for key := range l.sent {
+		if _, ok := sent[key]; !ok {
 			gone = append(gone, key)
 		}
 	}
@@ -202,13 +202,13 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	for _, key := range gone {
 		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.TopicID) {
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = l.told[key].Topic, key.TopicID
+			t.Topic, t.TopicID = l.sent[key].Topic, key.TopicID
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		t := &req.ForgottenTopics[len(req.ForgottenTopics)-1]
 		t.Partitions = append(t.Partitions, key.Partition)
 	}
-	l.told = told
+	l.sent = sent
 	return req
 }
 
@@ -226,11 +226,11 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	answer := resp.(*kmsg.ListOffsetsResponse)
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
+	response := resp.(*kmsg.ListOffsetsResponse)
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 		return unknown, fmt.Errorf("%w: ListOffsets response does not have exactly one partition", core.ErrLeaderFailed)
 	}
-	one := &answer.Topics[0].Partitions[0]
+	one := &response.Topics[0].Partitions[0]
 	return known(one.Offset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
@@ -251,11 +251,11 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	answer := resp.(*kmsg.OffsetForLeaderEpochResponse)
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
+	response := resp.(*kmsg.OffsetForLeaderEpochResponse)
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 		return unknown, fmt.Errorf("%w: OffsetForLeaderEpoch response does not have exactly one partition", core.ErrLeaderFailed)
 	}
-	one := &answer.Topics[0].Partitions[0]
+	one := &response.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 

@@ -27,22 +27,22 @@ func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 		}
 	}
 	ask(0, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{SessionID: 7}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{SessionID: 7}); err != nil {
 		t.Fatal(err)
 	}
 	ask(7, 1, 0)
 	l.Close()
 	ask(7, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{SessionID: 8}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{SessionID: 8}); err != nil {
 		t.Fatal(err)
 	}
 	ask(8, 1, 0)
 	const sessionIDNotFound, invalidSessionEpoch = 70, 71
-	if _, err := l.take(&kmsg.FetchResponse{ErrorCode: invalidSessionEpoch}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{ErrorCode: invalidSessionEpoch}); err != nil {
 		t.Fatal(err)
 	}
 	ask(8, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{ErrorCode: sessionIDNotFound}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{ErrorCode: sessionIDNotFound}); err != nil {
 		t.Fatal(err)
 	}
 	ask(0, 0, 1)

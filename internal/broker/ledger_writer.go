@@ -16,10 +16,10 @@ import (
 const AdminClientID = "__admin_client"
 
 const (
-	ledgerInterval = time.Second     // between writes; a crash loses the unwritten events
-	ledgerTimeout  = 5 * time.Second // for one write
-	ledgerFarewell = 3 * time.Second // for the last write, which delays shutdown
-	ledgerBatch    = 64              // events per write; always fits max.message.bytes
+	ledgerInterval    = time.Second     // between writes; a crash loses the unwritten events
+	ledgerTimeout     = 5 * time.Second // for one write
+	finalFlushTimeout = 3 * time.Second // for the last write, which delays shutdown
+	ledgerBatch       = 64              // events per write; always fits max.message.bytes
 	// ledgerTopicAfter is the uptime after which a broker creates the event topic if no reader has, so that short-lived
 	// test clusters never get it.
 	ledgerTopicAfter = time.Hour
@@ -63,7 +63,7 @@ func (b *Broker) RetainLedger(ctx context.Context, l *ledger.Ledger, listener st
 		case <-create.C:
 			createTopic()
 		case <-ctx.Done():
-			flush(context.WithoutCancel(ctx), ledgerFarewell)
+			flush(context.WithoutCancel(ctx), finalFlushTimeout)
 			return
 		}
 	}

@@ -62,21 +62,21 @@ type lifecycle struct {
 	image   func() *metadata.Image
 	logger  *slog.Logger
 
-	state    atomic.Int32
-	epoch    atomic.Int64
-	wake     chan struct{}
-	caughtUp chan struct{} // closed by the first response with IsCaughtUp
-	unfenced chan struct{} // closed by the first unfenced response
-	released chan struct{} // closed when the controller lets a shutdown proceed
-	ready    atomic.Bool
-	stop     atomic.Bool
-	offline  atomic.Pointer[[][16]byte]
-	noted    atomic.Int32 // number of offline directories acknowledged
-	cordoned atomic.Pointer[[][16]byte]
-	fenced   atomic.Bool
-	answered atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
-	refused  atomic.Pointer[string] // why the controller rejects this broker, or nil
-	trouble  string                 // last value passed to OnHealthChange; owned by run
+	state        atomic.Int32
+	epoch        atomic.Int64
+	wake         chan struct{}
+	caughtUp     chan struct{} // closed by the first response with IsCaughtUp
+	unfenced     chan struct{} // closed by the first unfenced response
+	released     chan struct{} // closed when the controller lets a shutdown proceed
+	ready        atomic.Bool
+	stop         atomic.Bool
+	offline      atomic.Pointer[[][16]byte]
+	ackedOffline atomic.Int32 // number of offline directories acknowledged
+	cordoned     atomic.Pointer[[][16]byte]
+	fenced       atomic.Bool
+	lastResponse atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
+	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
+	problem      string                 // last value passed to OnHealthChange; owned by run
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -165,16 +165,16 @@ func (l *lifecycle) register(ctx context.Context) bool {
 	for {
 		resp, err := l.do(ctx, req)
 		if err == nil {
-			answer := resp.(*kmsg.BrokerRegistrationResponse)
-			if answer.ErrorCode == 0 {
-				l.epoch.Store(answer.BrokerEpoch)
-				l.refused.Store(nil)
-				l.logger.Info("registered with the controller", "broker", l.opts.NodeID, "brokerEpoch", answer.BrokerEpoch)
+			response := resp.(*kmsg.BrokerRegistrationResponse)
+			if response.ErrorCode == 0 {
+				l.epoch.Store(response.BrokerEpoch)
+				l.rejected.Store(nil)
+				l.logger.Info("registered with the controller", "broker", l.opts.NodeID, "brokerEpoch", response.BrokerEpoch)
 				return true
 			}
-			err = kerr.ErrorForCode(answer.ErrorCode)
-			if unserved := l.unserved(); errors.Is(err, kerr.UnsupportedVersion) && len(unserved) > 0 {
-				err = fmt.Errorf("the cluster has finalized %s: lower that there (kafka-features.sh downgrade), or run a release that serves it", strings.Join(unserved, ", "))
+			err = kerr.ErrorForCode(response.ErrorCode)
+			if unsupportedFeatures := l.unsupportedFeatures(); errors.Is(err, kerr.UnsupportedVersion) && len(unsupportedFeatures) > 0 {
+				err = fmt.Errorf("the cluster has finalized %s: lower that there (kafka-features.sh downgrade), or run a release that serves it", strings.Join(unsupportedFeatures, ", "))
 			}
 		}
 		if ctx.Err() != nil {
@@ -182,7 +182,7 @@ func (l *lifecycle) register(ctx context.Context) bool {
 		}
 		if reason := err.Error(); reason != last {
 			last = reason
-			l.refused.Store(&reason)
+			l.rejected.Store(&reason)
 			l.logger.Warn("broker registration rejected; retrying", "broker", l.opts.NodeID, "cause", reason)
 		}
 		select {
@@ -194,7 +194,7 @@ func (l *lifecycle) register(ctx context.Context) bool {
 }
 
 // unsupportedFeatures lists the finalized feature levels that this broker does not support.
-func (l *lifecycle) unserved() []string {
+func (l *lifecycle) unsupportedFeatures() []string {
 	var all []string
 	for name, level := range l.image().Features().All() {
 		i := slices.IndexFunc(l.opts.Features, func(f FeatureRange) bool { return f.Name == name && f.Min <= level && level <= f.Max })
@@ -231,55 +231,55 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if err != nil {
 		return channelRetry, ctx.Err() != nil
 	}
-	l.answered.Store(time.Now().UnixNano())
-	answer := resp.(*kmsg.BrokerHeartbeatResponse)
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+	l.lastResponse.Store(time.Now().UnixNano())
+	response := resp.(*kmsg.BrokerHeartbeatResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		reason := err.Error()
-		if old := l.refused.Swap(&reason); old == nil || *old != reason {
+		if old := l.rejected.Swap(&reason); old == nil || *old != reason {
 			l.logger.Error("broker heartbeat rejected", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "cause", reason)
 		}
-		l.stands("the controller rejects this broker's heartbeats: " + reason)
+		l.setHealth("the controller rejects this broker's heartbeats: " + reason)
 		return interval, false
 	}
 	if offline != nil {
-		l.noted.Store(int32(len(*offline)))
+		l.ackedOffline.Store(int32(len(*offline)))
 	}
-	l.refused.Store(nil)
-	if was := l.fenced.Swap(answer.IsFenced); was != answer.IsFenced {
-		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "fenced", answer.IsFenced)
+	l.rejected.Store(nil)
+	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
+		l.logger.Info("fencing changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch, "fenced", response.IsFenced)
 	}
-	if answer.IsCaughtUp {
+	if response.IsCaughtUp {
 		closeOnce(l.caughtUp)
 	}
-	if !answer.IsFenced && !req.WantFence {
+	if !response.IsFenced && !req.WantFence {
 		closeOnce(l.unfenced)
 	}
-	if answer.IsFenced && l.State() == StateRunning {
-		l.stands("is fenced: its session with the controller expired")
+	if response.IsFenced && l.State() == StateRunning {
+		l.setHealth("is fenced: its session with the controller expired")
 	} else if len(full) > 0 && l.image().Brokers().Len() > 1 {
 		// A single broker stays ready: clients have nowhere else to read or to delete data.
-		l.stands("has a log directory that is down to log.dir.reserve.bytes; free disk space")
+		l.setHealth("has a log directory that is down to log.dir.reserve.bytes; free disk space")
 	} else {
-		l.stands("")
+		l.setHealth("")
 	}
 	switch {
-	case answer.ShouldShutdown && req.WantShutdown:
+	case response.ShouldShutdown && req.WantShutdown:
 		closeOnce(l.released)
 		return 0, true
 	case req.WantShutdown:
 		return shutdownInterval, false
-	case !answer.IsCaughtUp, answer.IsFenced:
+	case !response.IsCaughtUp, response.IsFenced:
 		return catchUpInterval, false
 	}
 	return interval, false
 }
 
 // setHealth calls OnHealthChange if the problem has changed.
-func (l *lifecycle) stands(trouble string) {
-	if trouble != l.trouble {
-		l.trouble = trouble
+func (l *lifecycle) setHealth(problem string) {
+	if problem != l.problem {
+		l.problem = problem
 		if l.opts.OnStanding != nil {
-			l.opts.OnStanding(trouble)
+			l.opts.OnStanding(problem)
 		}
 	}
 }

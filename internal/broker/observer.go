@@ -41,9 +41,9 @@ type observer struct {
 	leads atomic.Pointer[knownLeader] // read by the controller channels
 	// current is when the image was last known to be caught up; initially the creation time.
 	current      atomic.Pointer[time.Time]
-	asking       string // address of conn, or of the last attempt to connect
+	connAddr     string // address of conn, or of the last attempt to connect
 	conn         *wire.Conn
-	turn         int         // index of the configured controller that was tried last
+	lastTried    int         // index of the configured controller that was tried last
 	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
 }
 
@@ -61,7 +61,7 @@ func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore
 			o.addrs[c.ID] = c.Addr
 		}
 	}
-	o.turn = int(opts.NodeID) // brokers start at different controllers
+	o.lastTried = int(opts.NodeID) // brokers start at different controllers
 	o.current.Store(new(time.Now()))
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
 	return o
@@ -121,17 +121,17 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 		}
 		// Use round-robin, because each attempt at an unreachable controller uses up part of the broker's session.
 		for range o.opts.Controllers {
-			o.turn = (o.turn + 1) % len(o.opts.Controllers)
-			if addr = o.opts.Controllers[o.turn].Addr; addr != o.asking {
+			o.lastTried = (o.lastTried + 1) % len(o.opts.Controllers)
+			if addr = o.opts.Controllers[o.lastTried].Addr; addr != o.connAddr {
 				break
 			}
 		}
 	}
-	if o.conn != nil && o.asking == addr {
+	if o.conn != nil && o.connAddr == addr {
 		return o.conn, nil
 	}
 	o.disconnect()
-	o.asking = addr
+	o.connAddr = addr
 	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
 	defer cancel()
 	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
@@ -169,22 +169,22 @@ func (o *observer) fetch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	answer := resp.(*kmsg.FetchResponse)
-	if answer.ErrorCode != 0 {
-		err := kerr.ErrorForCode(answer.ErrorCode)
+	response := resp.(*kmsg.FetchResponse)
+	if response.ErrorCode != 0 {
+		err := kerr.ErrorForCode(response.ErrorCode)
 		if errors.Is(err, kerr.InconsistentClusterID) && !o.otherCluster.Swap(true) {
-			o.logger.Error("the controller has another cluster.id", "address", o.asking, "cluster", o.opts.ClusterID)
+			o.logger.Error("the controller has another cluster.id", "address", o.connAddr, "cluster", o.opts.ClusterID)
 		}
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			return fatalf("this node may not fetch the metadata log: %v", err)
 		}
 		return fmt.Errorf("fetching the metadata log: %w", err)
 	}
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 		return errors.New("fetching the metadata log: response does not have exactly one partition")
 	}
-	partition := &answer.Topics[0].Partitions[0]
-	for _, e := range answer.Brokers {
+	partition := &response.Topics[0].Partitions[0]
+	for _, e := range response.Brokers {
 		// An address in controller.quorum.voters takes precedence over the one that the controller advertises.
 		if !slices.ContainsFunc(o.opts.Controllers, func(c Controller) bool { return c.ID == e.NodeID }) {
 			o.addrs[e.NodeID] = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
@@ -212,12 +212,12 @@ func (o *observer) advance(highWatermark int64) error {
 	if highWatermark < 0 {
 		return nil
 	}
-	answered := time.Now()
+	lastResponse := time.Now()
 	if err := o.apply(o.state.advance(highWatermark), highWatermark); err != nil {
 		return err
 	}
 	if o.state.end.endOffset >= highWatermark {
-		o.current.Store(&answered)
+		o.current.Store(&lastResponse)
 	}
 	return nil
 }
@@ -250,7 +250,7 @@ func (o *observer) partitionError(code int16) error {
 	case errors.Is(err, kerr.InvalidRequest):
 		return fatalf("the controller rejected the fetch as invalid: %v", err)
 	case errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.NotLeaderForPartition):
-		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.asking {
+		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.connAddr {
 			return nil // redirected to the leader; retry without backoff
 		}
 		o.disconnect()
@@ -258,7 +258,7 @@ func (o *observer) partitionError(code int16) error {
 			o.leaderLost() // no leader hint; try the other controllers
 		}
 	case errors.Is(err, kerr.UnknownLeaderEpoch):
-		return errStaleAnswer
+		return errStaleResponse
 	}
 	return fmt.Errorf("fetching the metadata log: %w", err)
 }
@@ -308,26 +308,26 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 		if err != nil {
 			return err
 		}
-		answer := resp.(*kmsg.FetchSnapshotResponse)
-		if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+		response := resp.(*kmsg.FetchSnapshotResponse)
+		if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 			return fmt.Errorf("fetching a metadata snapshot: %w", err)
 		}
-		if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
+		if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 			return errors.New("fetching a metadata snapshot: response does not have exactly one partition")
 		}
-		piece := &answer.Topics[0].Partitions[0]
-		if err := o.learn(piece.CurrentLeader.LeaderID, piece.CurrentLeader.LeaderEpoch); err != nil {
+		chunk := &response.Topics[0].Partitions[0]
+		if err := o.learn(chunk.CurrentLeader.LeaderID, chunk.CurrentLeader.LeaderEpoch); err != nil {
 			return err
 		}
-		if piece.ErrorCode != 0 {
-			return o.partitionError(piece.ErrorCode)
+		if chunk.ErrorCode != 0 {
+			return o.partitionError(chunk.ErrorCode)
 		}
-		if piece.SnapshotID.EndOffset != endOffset || piece.SnapshotID.Epoch != epoch || piece.Position != int64(len(snapshot)) ||
-			len(piece.Bytes) == 0 || o.state.leader.epoch != started {
+		if chunk.SnapshotID.EndOffset != endOffset || chunk.SnapshotID.Epoch != epoch || chunk.Position != int64(len(snapshot)) ||
+			len(chunk.Bytes) == 0 || o.state.leader.epoch != started {
 			return errors.New("fetching a metadata snapshot: unexpected chunk; restarting")
 		}
-		snapshot = append(snapshot, piece.Bytes...)
-		if int64(len(snapshot)) >= piece.Size {
+		snapshot = append(snapshot, chunk.Bytes...)
+		if int64(len(snapshot)) >= chunk.Size {
 			break
 		}
 	}

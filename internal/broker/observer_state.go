@@ -49,19 +49,19 @@ func fatalf(format string, args ...any) error {
 }
 
 // errStaleResponse means that a response is from an older quorum epoch.
-var errStaleAnswer = errors.New("response from an older quorum epoch")
+var errStaleResponse = errors.New("response from an older quorum epoch")
 
 // learn adopts a response's leader and epoch. Two leaders in one epoch violate P3 and are fatal.
-func (s *observerState) learn(answer leader) error {
+func (s *observerState) learn(response leader) error {
 	switch {
-	case answer.epoch < s.leader.epoch:
-		return errStaleAnswer
-	case answer.epoch > s.leader.epoch:
-		s.leader = answer
-	case answer.id != noLeader && s.leader.id == noLeader:
-		s.leader.id = answer.id
-	case answer.id != noLeader && answer.id != s.leader.id:
-		return fatalf("leaders %d and %d both claim epoch %d", s.leader.id, answer.id, answer.epoch)
+	case response.epoch < s.leader.epoch:
+		return errStaleResponse
+	case response.epoch > s.leader.epoch:
+		s.leader = response
+	case response.id != noLeader && s.leader.id == noLeader:
+		s.leader.id = response.id
+	case response.id != noLeader && response.id != s.leader.id:
+		return fatalf("leaders %d and %d both claim epoch %d", s.leader.id, response.id, response.epoch)
 	}
 	return nil
 }

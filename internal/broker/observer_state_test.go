@@ -107,20 +107,20 @@ func TestObserverLearnsLeaders(t *testing.T) {
 	t.Parallel()
 	s := newObserverState()
 	steps := []struct {
-		answer leader
-		want   leader
-		err    error
+		response leader
+		want     leader
+		err      error
 	}{
 		{leader{-1, 0}, leader{-1, 0}, nil},
 		{leader{-1, 2}, leader{-1, 2}, nil},
 		{leader{7, 2}, leader{7, 2}, nil},
 		{leader{-1, 2}, leader{7, 2}, nil},
-		{leader{3, 1}, leader{7, 2}, errStaleAnswer},
+		{leader{3, 1}, leader{7, 2}, errStaleResponse},
 		{leader{3, 4}, leader{3, 4}, nil},
 	}
 	for i, step := range steps {
-		if err := s.learn(step.answer); !errors.Is(err, step.err) || s.leader != step.want {
-			t.Fatalf("step %d: %v gave %v, %v; want %v, %v", i, step.answer, s.leader, err, step.want, step.err)
+		if err := s.learn(step.response); !errors.Is(err, step.err) || s.leader != step.want {
+			t.Fatalf("step %d: %v gave %v, %v; want %v, %v", i, step.response, s.leader, err, step.want, step.err)
 		}
 	}
 	var fatal *errObserver
@@ -138,7 +138,7 @@ func TestObserverForgetsDeposedLeader(t *testing.T) {
 		want  int32
 	}{{"nobody", leader{-1, 3}, noLeader}, {"another", leader{2, 4}, 2}} {
 		o := newObserver(&Options{Logger: slog.New(slog.DiscardHandler)}, nil, nil)
-		o.addrs[1], o.addrs[2], o.asking = "one:1", "two:1", "one:1"
+		o.addrs[1], o.addrs[2], o.connAddr = "one:1", "two:1", "one:1"
 		for _, told := range []leader{{1, 3}, test.named} {
 			if err := o.state.learn(told); err != nil {
 				t.Fatal(err)

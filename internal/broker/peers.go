@@ -74,7 +74,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if conn := p.present(one, addr); conn != nil {
+	if conn := p.cached(one, addr); conn != nil {
 		return conn, nil
 	}
 	limited, cancel := context.WithTimeout(ctx, connectTimeout)
@@ -95,7 +95,7 @@ func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
 }
 
 // cached returns the peer's open connection to addr, or nil.
-func (p *peers) present(one *peer, addr string) *wire.Conn {
+func (p *peers) cached(one *peer, addr string) *wire.Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if one.conn == nil {

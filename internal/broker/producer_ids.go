@@ -112,9 +112,9 @@ func (b *Broker) allocateProducerIDs(ctx context.Context) (int64, int32, error) 
 	if err != nil {
 		return 0, 0, err
 	}
-	answer := resp.(*kmsg.AllocateProducerIDsResponse)
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+	response := resp.(*kmsg.AllocateProducerIDsResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		return 0, 0, fmt.Errorf("allocate producer ids: %w", err)
 	}
-	return answer.ProducerIDStart, answer.ProducerIDLen, nil
+	return response.ProducerIDStart, response.ProducerIDLen, nil
 }

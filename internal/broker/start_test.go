@@ -145,7 +145,7 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 		f.snapshot, f.snapshotID = snapshotOf(t, version(), unfenced(), topic("old", 5), topic(strings.Repeat("x", 200), 7)), [2]int64{40, 1}
 		f.end, f.hw = 40, 40
 		var once sync.Once
-		f.onPiece = func(position int64) {
+		f.onChunk = func(position int64) {
 			if position == 0 {
 				return
 			}
@@ -169,16 +169,16 @@ func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
 			t.Errorf("%s: image at %d with %d topics", name, image.Offset(), image.Topics().Len())
 		}
 		f.mu.Lock()
-		asked := slices.Clone(f.asked)
+		requested := slices.Clone(f.requested)
 		f.mu.Unlock()
 		p.mu.Lock()
 		if len(p.images) != 1 {
 			t.Errorf("%s: %d images were shown", name, len(p.images))
 		}
 		p.mu.Unlock()
-		again := slices.IndexFunc(asked, func(s string) bool { return strings.HasSuffix(s, " at 0 in 2") })
-		if len(asked) < 4 || !strings.HasSuffix(asked[0], "at 0 in 1") || !strings.HasSuffix(asked[1], "at 100 in 1") || again != 2 {
-			t.Errorf("%s: asked for %q", name, asked)
+		again := slices.IndexFunc(requested, func(s string) bool { return strings.HasSuffix(s, " at 0 in 2") })
+		if len(requested) < 4 || !strings.HasSuffix(requested[0], "at 0 in 1") || !strings.HasSuffix(requested[1], "at 100 in 1") || again != 2 {
+			t.Errorf("%s: asked for %q", name, requested)
 		}
 	}
 }

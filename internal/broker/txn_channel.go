@@ -45,13 +45,13 @@ type TxnChannelOptions struct {
 // TxnChannel sends AddPartitionsToTxn to transaction coordinators and WriteTxnMarkers to partition leaders. Local
 // targets are called directly. It is safe for concurrent use.
 type TxnChannel struct {
-	o       TxnChannelOptions
-	broker  *Broker
-	asks    *peers
-	markers *peers
-	life    context.Context // ends with Close
-	end     context.CancelFunc
-	sending sync.WaitGroup // the batchers
+	o            TxnChannelOptions
+	broker       *Broker
+	coordinators *peers
+	markers      *peers
+	life         context.Context // ends with Close
+	end          context.CancelFunc
+	sending      sync.WaitGroup // the batchers
 
 	mu       sync.Mutex
 	batchers map[int32]*addBatcher
@@ -65,7 +65,7 @@ func NewTxnChannel(b *Broker, local func() *coordinator.Transactions, o TxnChann
 	}
 	self := fmt.Sprintf("broker-%d-", b.opts.NodeID)
 	life, end := context.WithCancel(context.Background())
-	return &TxnChannel{o: o, broker: b, local: local, asks: newPeers(b, o.Listener, self+"txn-verifier"), markers: newPeers(b, o.Listener, self+"txn-markers"),
+	return &TxnChannel{o: o, broker: b, local: local, coordinators: newPeers(b, o.Listener, self+"txn-verifier"), markers: newPeers(b, o.Listener, self+"txn-markers"),
 		batchers: map[int32]*addBatcher{}, life: life, end: end}
 }
 
@@ -74,7 +74,7 @@ func (c *TxnChannel) Close() {
 	c.mu.Lock() // no batcher starts after this
 	c.end()
 	c.mu.Unlock()
-	c.asks.close()
+	c.coordinators.close()
 	c.markers.close()
 	c.sending.Wait()
 }
@@ -82,13 +82,13 @@ func (c *TxnChannel) Close() {
 // VerifyProduce adapts Verify for replica.Options.VerifyTxn. It maps coordinator availability errors to
 // core.ErrTxnUnverified, which all producer versions retry.
 func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerification) []error {
-	answers := c.Verify(ctx, v)
-	for i, err := range answers {
+	results := c.Verify(ctx, v)
+	for i, err := range results {
 		if errors.Is(err, ErrTxnNetwork) || errors.Is(err, coordinator.ErrLoading) || errors.Is(err, shard.ErrCoordinatorNotAvailable) || errors.Is(err, shard.ErrNotCoordinator) {
-			answers[i] = errors.Join(core.ErrTxnUnverified, err)
+			results[i] = errors.Join(core.ErrTxnUnverified, err)
 		}
 	}
-	return answers
+	return results
 }
 
 // Verify verifies or adds partitions with the transaction coordinator and returns one error or nil per partition. When
@@ -100,20 +100,20 @@ func (c *TxnChannel) VerifyProduce(ctx context.Context, v replica.TxnVerificatio
 func (c *TxnChannel) Verify(ctx context.Context, v replica.TxnVerification) []error {
 	deadline := c.o.Now().Add(c.o.RetryMax)
 	for pause := time.Millisecond; ; pause = backoff.Next(pause, 0, max(c.o.RetryBackoff, time.Millisecond)) {
-		answers := c.verifyOnce(ctx, v)
-		if !v.Add || !anyConcurrent(answers) || c.o.Now().Add(pause).After(deadline) {
-			return answers
+		results := c.verifyOnce(ctx, v)
+		if !v.Add || !anyConcurrent(results) || c.o.Now().Add(pause).After(deadline) {
+			return results
 		}
 		select {
 		case <-ctx.Done():
-			return answers
+			return results
 		case <-time.After(pause):
 		}
 	}
 }
 
-func anyConcurrent(answers []error) bool {
-	for _, err := range answers {
+func anyConcurrent(results []error) bool {
+	for _, err := range results {
 		if errors.Is(err, txn.ErrConcurrentTransactions) {
 			return true
 		}
@@ -127,11 +127,11 @@ func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) 
 		req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
 	}
 	all := func(err error) []error {
-		answers := make([]error, len(req.Partitions))
-		for i := range answers {
-			answers[i] = verifyError(err)
+		results := make([]error, len(req.Partitions))
+		for i := range results {
+			results[i] = verifyError(err)
 		}
-		return answers
+		return results
 	}
 	leader, err := c.coordinatorOf(req.ID)
 	if err != nil {
@@ -147,13 +147,13 @@ func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) 
 	if err != nil {
 		return all(err)
 	}
-	answers := make([]error, len(req.Partitions))
+	results := make([]error, len(req.Partitions))
 	for i, missing := range reply.Missing {
 		if missing {
-			answers[i] = txn.ErrTransactionAbortable
+			results[i] = txn.ErrTransactionAbortable
 		}
 	}
-	return answers
+	return results
 }
 
 // verifyError maps a local coordinator's error to one of Verify's.
@@ -206,11 +206,11 @@ type addBatcher struct {
 
 type addCall struct {
 	req     txn.AddRequest
-	answers chan []error // buffered
+	results chan []error // buffered
 }
 
 func (b *addBatcher) add(ctx context.Context, req txn.AddRequest) []error {
-	call := &addCall{req: req, answers: make(chan []error, 1)}
+	call := &addCall{req: req, results: make(chan []error, 1)}
 	b.mu.Lock()
 	b.waiting = append(b.waiting, call)
 	b.mu.Unlock()
@@ -221,19 +221,19 @@ func (b *addBatcher) add(ctx context.Context, req txn.AddRequest) []error {
 	select {
 	case <-b.channel.life.Done():
 		return call.failed(ErrTxnNetwork)
-	case answers := <-call.answers:
-		return answers
+	case results := <-call.results:
+		return results
 	case <-ctx.Done():
 		return call.failed(errors.Join(ErrTxnNetwork, ctx.Err()))
 	}
 }
 
 func (c *addCall) failed(err error) []error {
-	answers := make([]error, len(c.req.Partitions))
-	for i := range answers {
-		answers[i] = err
+	results := make([]error, len(c.req.Partitions))
+	for i := range results {
+		results[i] = err
 	}
-	return answers
+	return results
 }
 
 // run sends queued calls until the channel is closed. A request has at most one call per transactional ID, because
@@ -285,32 +285,32 @@ func (b *addBatcher) send(calls []*addCall) {
 		}
 		req.Transactions = append(req.Transactions, t)
 	}
-	resp, err := b.channel.asks.do(ctx, b.id, req, addForBrokers)
+	resp, err := b.channel.coordinators.do(ctx, b.id, req, addForBrokers)
 	if err != nil {
 		var old *wire.UnsupportedVersionError
 		for _, call := range calls {
 			switch {
 			case errors.As(err, &old):
-				call.answers <- make([]error, len(call.req.Partitions)) // pre-KIP-890 coordinator: skip verification
+				call.results <- make([]error, len(call.req.Partitions)) // pre-KIP-890 coordinator: skip verification
 			default:
-				call.answers <- call.failed(errors.Join(ErrTxnNetwork, err))
+				call.results <- call.failed(errors.Join(ErrTxnNetwork, err))
 			}
 		}
 		return
 	}
-	answer := resp.(*kmsg.AddPartitionsToTxnResponse)
+	response := resp.(*kmsg.AddPartitionsToTxnResponse)
 	for _, call := range calls {
-		call.answers <- call.read(answer)
+		call.results <- call.read(response)
 	}
 }
 
-func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
-	if answer.ErrorCode != 0 {
-		return c.failed(addError(answer.ErrorCode))
+func (c *addCall) read(response *kmsg.AddPartitionsToTxnResponse) []error {
+	if response.ErrorCode != 0 {
+		return c.failed(addError(response.ErrorCode))
 	}
 	codes := map[kafka.TopicPartition]int16{}
-	for i := range answer.Transactions {
-		t := &answer.Transactions[i]
+	for i := range response.Transactions {
+		t := &response.Transactions[i]
 		if t.TransactionalID != c.req.ID {
 			continue
 		}
@@ -320,16 +320,16 @@ func (c *addCall) read(answer *kmsg.AddPartitionsToTxnResponse) []error {
 			}
 		}
 	}
-	answers := make([]error, len(c.req.Partitions))
+	results := make([]error, len(c.req.Partitions))
 	for i, tp := range c.req.Partitions {
 		code, ok := codes[tp]
 		if !ok {
-			answers[i] = ErrTxnNetwork
+			results[i] = ErrTxnNetwork
 			continue
 		}
-		answers[i] = addError(code)
+		results[i] = addError(code)
 	}
-	return answers
+	return results
 }
 
 // addError maps an AddPartitionsToTxn error code to one of Verify's errors.
@@ -397,17 +397,17 @@ func markerRequest(m coordinator.Marker) kmsg.WriteTxnMarkersRequestMarker {
 }
 
 // markerOutcomes matches a response to markers by producer ID and partition.
-func markerOutcomes(markers []coordinator.Marker, answer *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
-	type place struct {
+func markerOutcomes(markers []coordinator.Marker, response *kmsg.WriteTxnMarkersResponse) [][]coordinator.MarkerOutcome {
+	type key struct {
 		producerID int64
 		tp         kafka.TopicPartition
 	}
-	codes := map[place]int16{}
-	for i := range answer.Markers {
-		m := &answer.Markers[i]
+	codes := map[key]int16{}
+	for i := range response.Markers {
+		m := &response.Markers[i]
 		for k := range m.Topics {
 			for _, p := range m.Topics[k].Partitions {
-				codes[place{m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
+				codes[key{m.ProducerID, kafka.TopicPartition{Topic: m.Topics[k].Topic, Partition: p.Partition}}] = p.ErrorCode
 			}
 		}
 	}
@@ -415,7 +415,7 @@ func markerOutcomes(markers []coordinator.Marker, answer *kmsg.WriteTxnMarkersRe
 	for i, m := range markers {
 		outcomes[i] = make([]coordinator.MarkerOutcome, len(m.Partitions))
 		for k, tp := range m.Partitions {
-			if code, ok := codes[place{m.ProducerID, tp}]; ok {
+			if code, ok := codes[key{m.ProducerID, tp}]; ok {
 				outcomes[i][k] = markerOutcome(kerr.ErrorForCode(code))
 			}
 		}
@@ -456,11 +456,11 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 		return errs
 	}
 	now := c.o.Now().UnixMilli()
-	type place struct{ marker, partition int }
+	type key struct{ marker, partition int }
 	var waiting sync.WaitGroup
 	// TxnV2 applies to a whole ProduceRequest, so build one per transaction version.
 	requests := map[bool]*replica.ProduceRequest{}
-	placesOf := map[bool][]place{}
+	keysOf := map[bool][]key{}
 	for i, m := range markers {
 		errs[i] = make([]error, len(m.Partitions))
 		marker := record.EndTxnMarker{Commit: m.Commit, ProducerID: m.ProducerID, ProducerEpoch: m.ProducerEpoch, CoordinatorEpoch: m.CoordinatorEpoch}
@@ -476,7 +476,7 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 				requests[v2] = req
 			}
 			req.Partitions = append(req.Partitions, replica.ProducePartition{Topic: tp.Topic, Partition: tp.Partition, Records: record.NewEndTxnBatch(marker, now)})
-			placesOf[v2] = append(placesOf[v2], place{i, k})
+			keysOf[v2] = append(keysOf[v2], key{i, k})
 		}
 	}
 	for v2, req := range requests {
@@ -485,11 +485,11 @@ func (c *TxnChannel) AppendMarkers(ctx context.Context, markers []coordinator.Ma
 			select {
 			case <-delayed.Done():
 				for n, result := range delayed.Results() {
-					at := placesOf[v2][n]
+					at := keysOf[v2][n]
 					errs[at.marker][at.partition] = result.Err
 				}
 			case <-ctx.Done():
-				for _, at := range placesOf[v2] {
+				for _, at := range keysOf[v2] {
 					errs[at.marker][at.partition] = core.ErrTimedOut
 				}
 			}

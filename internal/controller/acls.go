@@ -120,21 +120,21 @@ func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlE
 	}
 	switch {
 	case rec.ResourceType == aclResourceOfAll && rec.ResourceName != ClusterResourceName:
-		return nil, faultf(ErrInvalidRequest, "The only valid name for the CLUSTER resource is %s", ClusterResourceName)
+		return nil, errorf(ErrInvalidRequest, "The only valid name for the CLUSTER resource is %s", ClusterResourceName)
 	case rec.ResourceName == "":
-		return nil, faultf(ErrInvalidRequest, "Invalid empty resource name")
+		return nil, errorf(ErrInvalidRequest, "Invalid empty resource name")
 	case rec.ResourceType <= aclAny || rec.ResourceType > aclMaxResource:
-		return nil, faultf(ErrInvalidRequest, "Invalid resourceType %s", anyOrUnknown(rec.ResourceType))
+		return nil, errorf(ErrInvalidRequest, "Invalid resourceType %s", anyOrUnknown(rec.ResourceType))
 	case rec.PatternType != aclPatternLiteral && rec.PatternType != aclPatternPrefix:
-		return nil, faultf(ErrInvalidRequest, "Invalid patternType %s", anyOrUnknown(rec.PatternType))
+		return nil, errorf(ErrInvalidRequest, "Invalid patternType %s", anyOrUnknown(rec.PatternType))
 	case !strings.Contains(rec.Principal, ":"):
-		return nil, faultf(ErrInvalidRequest, "Could not parse principal from `%s` (no colon is present separating the principal type from the principal name)", rec.Principal)
+		return nil, errorf(ErrInvalidRequest, "Could not parse principal from `%s` (no colon is present separating the principal type from the principal name)", rec.Principal)
 	case rec.Host == "":
-		return nil, faultf(ErrInvalidRequest, "Host pattern cannot be null or empty")
+		return nil, errorf(ErrInvalidRequest, "Host pattern cannot be null or empty")
 	case rec.Operation <= aclAny || rec.Operation > aclMaxOperation:
-		return nil, faultf(ErrInvalidRequest, "Invalid operation %s", anyOrUnknown(rec.Operation))
+		return nil, errorf(ErrInvalidRequest, "Invalid operation %s", anyOrUnknown(rec.Operation))
 	case rec.PermissionType != aclDeny && rec.PermissionType != aclAllow:
-		return nil, faultf(ErrInvalidRequest, "Invalid permissionType %s", anyOrUnknown(rec.PermissionType))
+		return nil, errorf(ErrInvalidRequest, "Invalid permissionType %s", anyOrUnknown(rec.PermissionType))
 	}
 	return rec, o.checkACLHost(rec.Host)
 }
@@ -157,18 +157,18 @@ func (o *op) checkACLHost(host string) *Error {
 		return nil
 	}
 	if o.img.MetadataVersion() < metadata.LevelCIDR {
-		return faultf(ErrUnsupportedVersion, "CIDR hosts in ACLs require metadata.version %d", metadata.LevelCIDR)
+		return errorf(ErrUnsupportedVersion, "CIDR hosts in ACLs require metadata.version %d", metadata.LevelCIDR)
 	}
 	ip, err := netip.ParseAddr(address)
 	if err != nil || ip.Zone() != "" {
-		return faultf(ErrInvalidRequest, "Invalid CIDR notation '%s': Could not parse [%s]", host, host)
+		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Could not parse [%s]", host, host)
 	}
 	n, err := strconv.ParseUint(bits, 10, 16)
 	if err != nil {
-		return faultf(ErrInvalidRequest, "Invalid CIDR notation '%s': Could not parse [%s]", host, host)
+		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Could not parse [%s]", host, host)
 	}
 	if n > uint64(ip.BitLen()) {
-		return faultf(ErrInvalidRequest, "Invalid CIDR notation '%s': Value [%d] not in range [0,%d]", host, n, ip.BitLen())
+		return errorf(ErrInvalidRequest, "Invalid CIDR notation '%s': Value [%d] not in range [0,%d]", host, n, ip.BitLen())
 	}
 	return nil
 }
@@ -206,7 +206,7 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 		matched := DescribeACLs(o.img, filter)
 		// An ACL counts once per matching filter, because the response repeats it.
 		if matches += len(matched); matches > MaxRecordsPerRequest {
-			return failed(faultf(ErrInvalidRequest,
+			return failed(errorf(ErrInvalidRequest,
 				"the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
 		}
 		for _, rec := range matched {

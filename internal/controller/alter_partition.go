@@ -40,9 +40,9 @@ func (c *Controller) AlterPartition(at At, req *kmsg.AlterPartitionRequest) Resu
 			out := AlteredPartition{TopicID: id, Partition: r.Partition}
 			switch {
 			case !known && req.Version < 2:
-				out.Err = faultf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
+				out.Err = errorf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
 			case !known:
-				out.Err = faultf(ErrUnknownTopicID, "no topic has id %s", id)
+				out.Err = errorf(ErrUnknownTopicID, "no topic has id %s", id)
 			default:
 				out.State, out.Err = w.alterOne(req, topic, r)
 			}
@@ -55,10 +55,10 @@ func (c *Controller) AlterPartition(at At, req *kmsg.AlterPartitionRequest) Resu
 func (o *op) checkEpoch(broker int32, epoch int64) (*metadata.BrokerRegistration, *Error) {
 	b, ok := o.img.Broker(broker)
 	if !ok {
-		return nil, faultf(ErrStaleBrokerEpoch, "broker %d is not registered", broker)
+		return nil, errorf(ErrStaleBrokerEpoch, "broker %d is not registered", broker)
 	}
 	if b.Epoch != epoch && !mutantStaleEpoch {
-		return nil, faultf(ErrStaleBrokerEpoch, "broker %d has epoch %d, not %d", broker, b.Epoch, epoch)
+		return nil, errorf(ErrStaleBrokerEpoch, "broker %d has epoch %d, not %d", broker, b.Epoch, epoch)
 	}
 	return b, nil
 }
@@ -66,7 +66,7 @@ func (o *op) checkEpoch(broker int32, epoch int64) (*metadata.BrokerRegistration
 func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r *kmsg.AlterPartitionRequestTopicPartition) (*metadata.Partition, *Error) {
 	p, ok := topic.Partition(r.Partition)
 	if !ok {
-		return nil, faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
+		return nil, errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
 	}
 	// An earlier item of the same request may have changed it.
 	p, _ = o.img.Partition(topic.Name, p.ID)
@@ -74,11 +74,11 @@ func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r 
 	if err := o.checkAlter(req.BrokerID, p, r, isr); err != nil {
 		return nil, err
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.isr = make([]int32, 0, len(isr))
 	for _, m := range isr {
 		if !slices.Contains(p.ISR, m.BrokerID) && o.canSpare(topic, p, m.BrokerID) {
-			return nil, faultf(ErrIneligibleReplica, "the log directory on broker %d is full", m.BrokerID)
+			return nil, errorf(ErrIneligibleReplica, "the log directory on broker %d is full", m.BrokerID)
 		}
 		b.isr = append(b.isr, m.BrokerID)
 	}
@@ -92,7 +92,7 @@ func (o *op) alterOne(req *kmsg.AlterPartitionRequest, topic *metadata.Topic, r 
 	o.add(rec)
 	changed, _ := o.img.Partition(topic.Name, p.ID)
 	if changed.Leader != req.BrokerID {
-		return changed, faultf(ErrNewLeaderElected, "%s-%d is led by %d at epoch %d now", topic.Name, p.ID, changed.Leader, changed.LeaderEpoch)
+		return changed, errorf(ErrNewLeaderElected, "%s-%d is led by %d at epoch %d now", topic.Name, p.ID, changed.Leader, changed.LeaderEpoch)
 	}
 	return changed, nil
 }
@@ -112,47 +112,47 @@ func newISR(version int16, r *kmsg.AlterPartitionRequestTopicPartition) []kmsg.A
 func (o *op) checkAlter(sender int32, p *metadata.Partition, r *kmsg.AlterPartitionRequestTopicPartition, isr []kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) *Error {
 	switch {
 	case r.LeaderEpoch > p.LeaderEpoch:
-		return faultf(ErrNotController, "leader epoch %d is newer than this controller's %d", r.LeaderEpoch, p.LeaderEpoch)
+		return errorf(ErrNotController, "leader epoch %d is newer than this controller's %d", r.LeaderEpoch, p.LeaderEpoch)
 	case r.PartitionEpoch > p.PartitionEpoch:
-		return faultf(ErrNotController, "partition epoch %d is newer than this controller's %d", r.PartitionEpoch, p.PartitionEpoch)
+		return errorf(ErrNotController, "partition epoch %d is newer than this controller's %d", r.PartitionEpoch, p.PartitionEpoch)
 	case r.LeaderEpoch < p.LeaderEpoch:
-		return faultf(ErrFencedLeaderEpoch, "leader epoch is %d, not %d", p.LeaderEpoch, r.LeaderEpoch)
+		return errorf(ErrFencedLeaderEpoch, "leader epoch is %d, not %d", p.LeaderEpoch, r.LeaderEpoch)
 	case sender != p.Leader:
-		return faultf(ErrInvalidRequest, "broker %d is not the leader, %d is", sender, p.Leader)
+		return errorf(ErrInvalidRequest, "broker %d is not the leader, %d is", sender, p.Leader)
 	case r.PartitionEpoch < p.PartitionEpoch:
-		return faultf(ErrInvalidUpdateVersion, "partition epoch is %d, not %d", p.PartitionEpoch, r.PartitionEpoch)
+		return errorf(ErrInvalidUpdateVersion, "partition epoch is %d, not %d", p.PartitionEpoch, r.PartitionEpoch)
 	}
 	for i, m := range isr {
 		if !slices.Contains(p.Replicas, m.BrokerID) {
-			return faultf(ErrInvalidRequest, "broker %d is not a replica", m.BrokerID)
+			return errorf(ErrInvalidRequest, "broker %d is not a replica", m.BrokerID)
 		}
 		for _, before := range isr[:i] {
 			if before.BrokerID == m.BrokerID {
-				return faultf(ErrInvalidRequest, "the ISR names broker %d twice", m.BrokerID)
+				return errorf(ErrInvalidRequest, "the ISR names broker %d twice", m.BrokerID)
 			}
 		}
 	}
 	switch {
 	case !slices.ContainsFunc(isr, func(m kmsg.AlterPartitionRequestTopicPartitionNewEpochISR) bool { return m.BrokerID == sender }):
-		return faultf(ErrInvalidRequest, "the ISR lacks the leader")
+		return errorf(ErrInvalidRequest, "the ISR lacks the leader")
 	case r.LeaderRecoveryState == metadata.Recovering && len(isr) > 1:
-		return faultf(ErrInvalidRequest, "the ISR has more than one member while the leader recovers")
+		return errorf(ErrInvalidRequest, "the ISR has more than one member while the leader recovers")
 	case p.RecoveryState == metadata.Recovered && r.LeaderRecoveryState == metadata.Recovering:
-		return faultf(ErrInvalidRequest, "leader recovery state cannot change from RECOVERED to RECOVERING")
+		return errorf(ErrInvalidRequest, "leader recovery state cannot change from RECOVERED to RECOVERING")
 	case r.LeaderRecoveryState != metadata.Recovered && r.LeaderRecoveryState != metadata.Recovering:
-		return faultf(ErrInvalidRequest, "leader recovery state %d is not known", r.LeaderRecoveryState)
+		return errorf(ErrInvalidRequest, "leader recovery state %d is not known", r.LeaderRecoveryState)
 	}
 	for _, m := range isr {
 		b, ok := o.img.Broker(m.BrokerID)
 		switch {
 		case !ok:
-			return faultf(ErrIneligibleReplica, "broker %d is not registered", m.BrokerID)
+			return errorf(ErrIneligibleReplica, "broker %d is not registered", m.BrokerID)
 		case b.Fenced:
-			return faultf(ErrIneligibleReplica, "broker %d is fenced", m.BrokerID)
+			return errorf(ErrIneligibleReplica, "broker %d is fenced", m.BrokerID)
 		case b.InControlledShutdown:
-			return faultf(ErrIneligibleReplica, "broker %d is shutting down", m.BrokerID)
+			return errorf(ErrIneligibleReplica, "broker %d is shutting down", m.BrokerID)
 		case m.BrokerEpoch != -1 && m.BrokerEpoch != b.Epoch:
-			return faultf(ErrIneligibleReplica, "broker %d has epoch %d, not %d", m.BrokerID, b.Epoch, m.BrokerEpoch)
+			return errorf(ErrIneligibleReplica, "broker %d has epoch %d, not %d", m.BrokerID, b.Epoch, m.BrokerEpoch)
 		}
 	}
 	return nil

@@ -126,13 +126,13 @@ func registrationRecord(req *kmsg.BrokerRegistrationRequest, epoch int64) *metad
 
 func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
 	if req.ClusterID != o.c.opt.ClusterID {
-		return faultf(ErrInconsistentClusterID, "this cluster is %s, not %s", o.c.opt.ClusterID, req.ClusterID)
+		return errorf(ErrInconsistentClusterID, "this cluster is %s, not %s", o.c.opt.ClusterID, req.ClusterID)
 	}
 	if err := o.checkIncarnation(req); err != nil {
 		return err
 	}
 	if req.IsMigratingZkBroker {
-		return faultf(ErrBrokerIDNotRegistered, "a broker that runs with ZooKeeper cannot register")
+		return errorf(ErrBrokerIDNotRegistered, "a broker that runs with ZooKeeper cannot register")
 	}
 	if o.img.MetadataVersion() >= metadata.LevelDirectories {
 		if err := o.checkDirectories(req); err != nil {
@@ -152,7 +152,7 @@ func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
 		return nil
 	}
-	return faultf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s", req.BrokerID, old.IncarnationID)
+	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered, incarnation %s", req.BrokerID, old.IncarnationID)
 }
 
 func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
@@ -169,19 +169,19 @@ func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
 
 func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
 	if len(req.LogDirs) == 0 {
-		return faultf(ErrInvalidRegistration, "no log directories are given")
+		return errorf(ErrInvalidRegistration, "no log directories are given")
 	}
 	for i, dir := range req.LogDirs {
 		id := kafka.UUID(dir)
 		if id.Reserved() {
-			return faultf(ErrInvalidRegistration, "log directory id %s is reserved", id)
+			return errorf(ErrInvalidRegistration, "log directory id %s is reserved", id)
 		}
 		if slices.Contains(req.LogDirs[:i], dir) {
-			return faultf(ErrInvalidRegistration, "log directory %s is given twice", id)
+			return errorf(ErrInvalidRegistration, "log directory %s is given twice", id)
 		}
 		for _, other := range o.img.Brokers().All() {
 			if other.ID != req.BrokerID && slices.Contains(other.Directories, id) {
-				return faultf(ErrInvalidRegistration, "log directory %s belongs to broker %d", id, other.ID)
+				return errorf(ErrInvalidRegistration, "log directory %s belongs to broker %d", id, other.ID)
 			}
 		}
 	}
@@ -199,17 +199,17 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 			if f.Name == metadata.FeatureMetadataVersion && level == 0 {
 				continue
 			}
-			return faultf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion)
+			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion)
 		}
 	}
 	if !named[metadata.FeatureMetadataVersion] {
-		return faultf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s", metadata.FeatureMetadataVersion)
+		return errorf(ErrInvalidRegistration, "the broker did not specify its supported levels of %s", metadata.FeatureMetadataVersion)
 	}
 	for name, level := range o.img.Features().All() {
 		// Ignore features that this controller does not support either: they were finalized, but unused, before a
 		// takeover from Apache Kafka.
 		if _, served := o.c.opt.Supported(name); level > 0 && !named[name] && served {
-			return faultf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
+			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
 		}
 	}
 	return nil
@@ -220,7 +220,7 @@ func (c *Controller) UnregisterBroker(at At, id int32) Result {
 	o := c.begin(at)
 	b, ok := o.img.Broker(id)
 	if !ok {
-		return failed(faultf(ErrBrokerIDNotRegistered, "broker %d is not registered", id))
+		return failed(errorf(ErrBrokerIDNotRegistered, "broker %d is not registered", id))
 	}
 	o.leaveISRs(id, true)
 	o.add(&metadata.UnregisterBrokerRecord{BrokerID: id, BrokerEpoch: b.Epoch})
@@ -337,7 +337,7 @@ func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 		if !ok || !failedDirs[dir] || !slices.Contains(p.ISR, b.ID) {
 			return
 		}
-		change := o.change(topic, p, b.ID, nobody)
+		change := o.change(topic, p, b.ID, noBroker)
 		change.isr = without(p.ISR, b.ID)
 		if rec := change.build(); rec != nil {
 			recs = append(recs, rec)
@@ -382,7 +382,7 @@ type AssignReplicasReply struct{ Replicas []AssignedReplica }
 func (c *Controller) AssignReplicasToDirs(at At, req *kmsg.AssignReplicasToDirsRequest) Result {
 	o := c.begin(at)
 	if o.img.MetadataVersion() < metadata.LevelDirectories {
-		return failed(faultf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelDirectories))
+		return failed(errorf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelDirectories))
 	}
 	b, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch)
 	if err != nil {
@@ -404,16 +404,16 @@ func (c *Controller) AssignReplicasToDirs(at At, req *kmsg.AssignReplicasToDirsR
 func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error {
 	topic, ok := o.img.TopicByID(r.TopicID)
 	if !ok {
-		return faultf(ErrUnknownTopicID, "no topic has id %s", r.TopicID)
+		return errorf(ErrUnknownTopicID, "no topic has id %s", r.TopicID)
 	}
 	p, ok := topic.Partition(r.Partition)
 	if !ok {
-		return faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
+		return errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
 	}
 	if !slices.Contains(p.Replicas, b.ID) {
-		return faultf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
+		return errorf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
-	change := o.change(topic, p, nobody, nobody)
+	change := o.change(topic, p, noBroker, noBroker)
 	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost || ok && was != r.Directory && !b.DirectoryOnline(was) {
 		// The replica may have lost its data, so it must leave the ELR.
 		change.unclean = []int32{b.ID}

@@ -86,10 +86,10 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 	named := map[string]bool{}
 	for _, w := range wanted {
 		if w.Value == nil {
-			return faultf(ErrInvalidRequest, "the value of %s is null", w.Name)
+			return errorf(ErrInvalidRequest, "the value of %s is null", w.Name)
 		}
 		if named[w.Name] {
-			return faultf(ErrInvalidRequest, "%s is given twice", w.Name)
+			return errorf(ErrInvalidRequest, "%s is given twice", w.Name)
 		}
 		named[w.Name] = true
 		changes = append(changes, configChange{w.Name, w.Value})
@@ -106,15 +106,15 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 // after the values.
 func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 	if times > 1 {
-		return faultf(ErrInvalidRequest, "the request names the resource more than once")
+		return errorf(ErrInvalidRequest, "the request names the resource more than once")
 	}
 	switch r.Type {
 	case metadata.ResourceTopic:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Default topic resources are not allowed.")
+			return errorf(ErrInvalidRequest, "Default topic resources are not allowed.")
 		}
 		if wrong := kafka.ValidTopicName(r.Name); wrong != "" {
-			return faultf(ErrInvalidTopic, "%s", wrong)
+			return errorf(ErrInvalidTopic, "%s", wrong)
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
@@ -122,20 +122,20 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil || id < 0 {
-			return faultf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
+			return errorf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
 		}
 	case metadata.ResourceGroup:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Default group resources are not allowed.")
+			return errorf(ErrInvalidRequest, "Default group resources are not allowed.")
 		}
 	case metadata.ResourceClientMetrics:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Subscription name can't be empty")
+			return errorf(ErrInvalidRequest, "Subscription name can't be empty")
 		}
 	case metadata.ResourceBrokerLogger:
-		return faultf(ErrInvalidRequest, "loggers are altered at their broker")
+		return errorf(ErrInvalidRequest, "loggers are altered at their broker")
 	default:
-		return faultf(ErrUnsupportedVersion, "config resource type %d is not known", r.Type)
+		return errorf(ErrUnsupportedVersion, "config resource type %d is not known", r.Type)
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 	switch r.Type {
 	case metadata.ResourceTopic:
 		if _, ok := o.img.Topic(r.Name); !ok {
-			return faultf(ErrUnknownTopicOrPartition, "The topic '%s' does not exist.", r.Name)
+			return errorf(ErrUnknownTopicOrPartition, "The topic '%s' does not exist.", r.Name)
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
@@ -153,12 +153,12 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil {
-			return faultf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
+			return errorf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
 		}
 		_, isBroker := o.img.Broker(int32(id))
 		_, isController := o.img.Controller(int32(id))
 		if !isBroker && !isController && int32(id) != o.c.opt.NodeID {
-			return faultf(ErrBrokerIDNotRegistered, "no node has id %d", id)
+			return errorf(ErrBrokerIDNotRegistered, "no node has id %d", id)
 		}
 	}
 	return nil
@@ -170,7 +170,7 @@ func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.Inc
 	named := map[string]bool{}
 	for _, x := range ops {
 		if named[x.Name] {
-			return nil, faultf(ErrInvalidRequest, "%s is given twice", x.Name)
+			return nil, errorf(ErrInvalidRequest, "%s is given twice", x.Name)
 		}
 		named[x.Name] = true
 		switch x.Op {
@@ -181,16 +181,16 @@ func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.Inc
 		case kmsg.IncrementalAlterConfigOpAppend, kmsg.IncrementalAlterConfigOpSubtract:
 			def, known := definition(resource.Type, x.Name)
 			if !known || def.Type != config.List {
-				return nil, faultf(ErrInvalidConfig, "Can't %v to key %s because its type is not LIST.", x.Op, x.Name)
+				return nil, errorf(ErrInvalidConfig, "Can't %v to key %s because its type is not LIST.", x.Op, x.Name)
 			}
 			if x.Value == nil {
-				return nil, faultf(ErrInvalidRequest, "the value of %s is null", x.Name)
+				return nil, errorf(ErrInvalidRequest, "the value of %s is null", x.Name)
 			}
 			value := o.listValue(resource, def)
 			value = editList(value, config.SplitList(*x.Value), x.Op)
 			changes = append(changes, configChange{x.Name, new(strings.Join(value, ","))})
 		default:
-			return nil, faultf(ErrInvalidRequest, "operation %d is not known", x.Op)
+			return nil, errorf(ErrInvalidRequest, "operation %d is not known", x.Op)
 		}
 	}
 	return changes, nil
@@ -247,7 +247,7 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 			continue
 		}
 		if len(*ch.value) > maxConfigLength {
-			return faultf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s", maxConfigLength, ch.name)
+			return errorf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s", maxConfigLength, ch.name)
 		}
 		after[ch.name] = *ch.value
 	}
@@ -312,15 +312,15 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 	case metadata.ResourceClientMetrics:
 		err = config.ValidateClientMetrics(after)
 		if wrong := (*config.RequestError)(nil); errors.As(err, &wrong) {
-			return faultf(ErrInvalidRequest, "%v", err)
+			return errorf(ErrInvalidRequest, "%v", err)
 		}
 	case metadata.ResourceBroker:
 		for _, ch := range changes {
 			if ch.name == "min.insync.replicas" && o.img.ELREnabled() && (resource.Name != "" || ch.value == nil) {
-				return faultf(ErrInvalidConfig, "with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
+				return errorf(ErrInvalidConfig, "with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
 			}
 			if ch.name == "cordoned.log.dirs" && o.img.MetadataVersion() < metadata.LevelCordonedDirs {
-				return faultf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d", metadata.LevelCordonedDirs)
+				return errorf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d", metadata.LevelCordonedDirs)
 			}
 		}
 	}
@@ -328,7 +328,7 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 		err = checkSupported(resource.Type, o.img.Config(resource), after)
 	}
 	if err != nil {
-		return faultf(ErrInvalidConfig, "%v", err)
+		return errorf(ErrInvalidConfig, "%v", err)
 	}
 	return nil
 }

@@ -63,9 +63,9 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 	case "register":
 		req := registration(int32(broker), byte(incarnation))
 		req.PreviousBrokerEpoch = int64(prev)
-		return k.tell(k.c.RegisterBroker(k.at(), req))
+		return k.applyAndFormat(k.c.RegisterBroker(k.at(), req))
 	case "heartbeat":
-		return k.tell(k.heartbeat(int32(broker), func(h *kmsg.BrokerHeartbeatRequest) {
+		return k.applyAndFormat(k.heartbeat(int32(broker), func(h *kmsg.BrokerHeartbeatRequest) {
 			h.WantFence, h.WantShutdown = d.HasArg("want-fence"), d.HasArg("want-shutdown")
 			if d.HasArg("behind") {
 				h.CurrentMetadataOffset = k.broker(int32(broker)).RegisteredAt - 1
@@ -76,7 +76,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 		req.Topics = []kmsg.CreateTopicsRequestTopic{withReplicas(createRequest(topic, -1, -1), 0, members...)}
 		r := k.c.CreateTopics(k.at(), req)
 		r.Reply = nil
-		return k.tell(r)
+		return k.applyAndFormat(r)
 	case "isr":
 		image, _ := k.c.Image().Topic(topic)
 		r := k.c.AlterPartition(k.at(), alterRequest(k, int32(by), image.ID, k.partition(topic, 0), members...))
@@ -84,7 +84,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 			r.Err = r.Reply.(AlterPartitionReply).Partitions[0].Err
 		}
 		r.Reply = nil
-		return k.tell(r)
+		return k.applyAndFormat(r)
 	case "lost":
 		k.c.BrokerConnectionLost(k.now, int32(broker))
 		return ""
@@ -93,7 +93,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 		return ""
 	case "crash":
 		k.c.Deactivate()
-		return k.tell(k.c.Activate(k.at(), metadata.LevelLatest))
+		return k.applyAndFormat(k.c.Activate(k.at(), metadata.LevelLatest))
 	case "advance":
 		return k.advance(time.Duration(ms)*time.Millisecond, start)
 	}
@@ -117,14 +117,14 @@ func (k *cluster) advance(by time.Duration, start time.Time) string {
 			k.apply(r)
 			continue
 		}
-		if text := k.tell(r); text != "" {
+		if text := k.applyAndFormat(r); text != "" {
 			fmt.Fprintf(&out, "at %v\n%s", k.now.Sub(start), text)
 		}
 	}
 }
 
 // applyAndFormat applies a result and returns it as text.
-func (k *cluster) tell(r Result) string {
+func (k *cluster) applyAndFormat(r Result) string {
 	var out strings.Builder
 	for _, rec := range r.Records {
 		fmt.Fprintf(&out, "record  %s\n", k.describe(rec))

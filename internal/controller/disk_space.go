@@ -52,7 +52,7 @@ func (o *op) relieveFullReplicas(id int32) {
 		if !slices.Contains(p.ISR, id) || !o.isFull(p, id) {
 			return
 		}
-		change := o.change(topic, p, nobody, nobody)
+		change := o.change(topic, p, noBroker, noBroker)
 		alive := change.mayLead
 		change.mayLead = func(broker int32) bool { return alive(broker) && !o.isFull(p, broker) }
 		if !slices.ContainsFunc(p.ISR, change.mayLead) {

@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-const nobody int32 = -1
+const noBroker int32 = -1
 
 // eachPartition calls f for every partition in the cluster. It is a full scan, so keep it off frequent request paths.
 func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
@@ -28,7 +28,7 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 		if !slices.Contains(p.ISR, broker) && !inELR {
 			return
 		}
-		b := o.change(topic, p, broker, nobody)
+		b := o.change(topic, p, broker, noBroker)
 		b.isr = without(p.ISR, broker)
 		if unclean && b.elr {
 			b.unclean = []int32{broker}
@@ -47,7 +47,7 @@ func (o *op) takeLeaderless(broker int32) {
 		if p.Leader != metadata.NoLeader || !slices.Contains(p.Replicas, broker) {
 			return
 		}
-		if rec := o.change(topic, p, nobody, broker).build(); rec != nil {
+		if rec := o.change(topic, p, noBroker, broker).build(); rec != nil {
 			recs = append(recs, rec)
 		}
 	})
@@ -81,7 +81,7 @@ type ElectLeadersReply struct{ Partitions []PartitionOutcome }
 func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
 	w := c.begin(at)
 	if req.ElectionType != 0 && req.ElectionType != 1 {
-		return failed(faultf(ErrInvalidRequest, "election type %d is not known", req.ElectionType))
+		return failed(errorf(ErrInvalidRequest, "election type %d is not known", req.ElectionType))
 	}
 	var reply ElectLeadersReply
 	if req.Topics == nil {
@@ -103,7 +103,7 @@ func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
 				}
 			}
 			if !known {
-				outcome.Err = faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, id)
+				outcome.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, id)
 			}
 			reply.Partitions = append(reply.Partitions, outcome)
 		}
@@ -115,7 +115,7 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	if kind == 0 && p.Leader == p.Replicas[0] || kind == 1 && p.Leader != metadata.NoLeader {
 		return &Error{Err: ErrElectionNotNeeded}
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.how = electPreferred
 	if kind == 1 {
 		b.how = electUnclean
@@ -123,9 +123,9 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	rec := b.build()
 	if rec == nil || rec.Leader == metadata.LeaderUnchanged || kind == 0 && rec.Leader != p.Replicas[0] {
 		if kind == 0 {
-			return faultf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name, p.ID)
+			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name, p.ID)
 		}
-		return faultf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
+		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
 	}
 	o.add(rec)
 	return nil
@@ -141,7 +141,7 @@ func (o *op) preferLeaders() (more bool) {
 		if more || p.Leader == p.Replicas[0] || !slices.Contains(p.ISR, p.Replicas[0]) || o.isFull(p, p.Replicas[0]) {
 			return
 		}
-		b := o.change(topic, p, nobody, nobody)
+		b := o.change(topic, p, noBroker, noBroker)
 		b.how = electPreferred
 		rec := b.build()
 		switch {
@@ -163,7 +163,7 @@ func (o *op) electUncleanLeaders() (more bool) {
 		if more || p.Leader != metadata.NoLeader || !o.settings(topic.Name).unclean {
 			return
 		}
-		rec := o.change(topic, p, nobody, nobody).build()
+		rec := o.change(topic, p, noBroker, noBroker).build()
 		switch {
 		case rec == nil:
 		case len(recs) == recordsPerRun:

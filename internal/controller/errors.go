@@ -62,6 +62,6 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-func faultf(err error, format string, args ...any) *Error {
+func errorf(err error, format string, args ...any) *Error {
 	return &Error{Err: err, Message: fmt.Sprintf(format, args...)}
 }

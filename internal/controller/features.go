@@ -78,7 +78,7 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 // checkFeatureUpdate validates one update. Dependencies are checked against the levels that the whole request proposes.
 func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed map[string]int16) *Error {
 	failWhole := func(format string, args ...any) *Error {
-		return faultf(ErrInvalidUpdateVersion, "The update failed for all features since the following feature had an error: "+format, args...)
+		return errorf(ErrInvalidUpdateVersion, "The update failed for all features since the following feature had an error: "+format, args...)
 	}
 	fail := func(format string, args ...any) *Error {
 		return failWhole("Invalid update version %d for feature %s. "+format, append([]any{level, name}, args...)...)

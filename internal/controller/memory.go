@@ -27,10 +27,10 @@ func (o *op) boundedResult(reply any) Result {
 	switch {
 	case limit == 0:
 	case len(o.delta.Topics) > 0 && exceeds(c.topicBytes, limit/4):
-		return failed(faultf(ErrPolicyViolation, "topics and partitions would need more than %d bytes on node %d: %s",
+		return failed(errorf(ErrPolicyViolation, "topics and partitions would need more than %d bytes on node %d: %s",
 			limit/4, c.opt.NodeID, advice))
 	case exceeds(settingBytes, limit/16):
-		return failed(faultf(ErrPolicyViolation,
+		return failed(errorf(ErrPolicyViolation,
 			"configurations, quotas, ACLs and credentials would need more than %d bytes on node %d: %s",
 			limit/16, c.opt.NodeID, advice))
 	}

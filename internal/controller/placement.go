@@ -13,24 +13,24 @@ import (
 type ring struct {
 	brokers []int32
 	start   int
-	dealt   int
-	turn    int
+	used    int
+	round   int
 }
 
 // next returns the next broker for the given round (one per partition), or false if all are used.
-func (r *ring) next(turn int) (int32, bool) {
+func (r *ring) next(round int) (int32, bool) {
 	if len(r.brokers) == 0 {
 		return 0, false
 	}
-	if r.turn != turn {
-		r.turn, r.dealt = turn, 0
+	if r.round != round {
+		r.round, r.used = round, 0
 		r.start = (r.start + 1) % len(r.brokers)
 	}
-	if r.dealt == len(r.brokers) {
+	if r.used == len(r.brokers) {
 		return 0, false
 	}
-	id := r.brokers[(r.start+r.dealt)%len(r.brokers)]
-	r.dealt++
+	id := r.brokers[(r.start+r.used)%len(r.brokers)]
+	r.used++
 	return id, true
 }
 
@@ -40,18 +40,18 @@ type rack struct {
 	fenced   ring
 }
 
-func (r *rack) next(turn int) (int32, bool) {
-	if id, ok := r.unfenced.next(turn); ok {
+func (r *rack) next(round int) (int32, bool) {
+	if id, ok := r.unfenced.next(round); ok {
 		return id, true
 	}
-	return r.fenced.next(turn)
+	return r.fenced.next(round)
 }
 
 // placer spreads replicas over racks and brokers in stripes.
 type placer struct {
 	racks    []*rack
 	start    int
-	turn     int
+	round    int
 	usable   int
 	unfenced int
 	random   *rand.Rand
@@ -102,16 +102,16 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 func (p *placer) check(replicas int) *Error {
 	switch {
 	case p.unfenced == 0:
-		return faultf(ErrInvalidReplicationFactor, "all brokers are fenced or shutting down")
+		return errorf(ErrInvalidReplicationFactor, "all brokers are fenced or shutting down")
 	case replicas > p.usable:
-		return faultf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas, p.usable)
+		return errorf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas, p.usable)
 	}
 	return nil
 }
 
 // place returns the next partition's replicas, leader first. check must have succeeded.
 func (p *placer) place(replicas int) []int32 {
-	if p.unfenced > 1 && p.turn > 0 && p.turn%p.unfenced == 0 {
+	if p.unfenced > 1 && p.round > 0 && p.round%p.unfenced == 0 {
 		p.shuffle()
 	}
 	out := make([]int32, 0, replicas)
@@ -119,7 +119,7 @@ func (p *placer) place(replicas int) []int32 {
 	leaderRack := -1
 	for i := range p.racks {
 		at := (first + i) % len(p.racks)
-		if id, ok := p.racks[at].unfenced.next(p.turn); ok {
+		if id, ok := p.racks[at].unfenced.next(p.round); ok {
 			out = append(out, id)
 			leaderRack = at
 			break
@@ -131,11 +131,11 @@ func (p *placer) place(replicas int) []int32 {
 			skipped = true
 			continue
 		}
-		if id, ok := p.racks[at].next(p.turn); ok {
+		if id, ok := p.racks[at].next(p.round); ok {
 			out = append(out, id)
 		}
 	}
-	p.turn++
+	p.round++
 	p.start = (p.start + 1) % len(p.racks)
 	return out
 }

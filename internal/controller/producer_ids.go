@@ -30,7 +30,7 @@ func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsReq
 func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationRequest) Result {
 	o := c.begin(at)
 	if o.img.MetadataVersion() < metadata.LevelControllerRecords {
-		return failed(faultf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelControllerRecords))
+		return failed(errorf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelControllerRecords))
 	}
 	rec := &metadata.RegisterControllerRecord{ControllerID: req.ControllerID, IncarnationID: req.IncarnationID, ZkMigrationReady: req.ZkMigrationReady}
 	for _, l := range req.Listeners {
@@ -39,7 +39,7 @@ func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationR
 	for _, f := range req.Features {
 		rec.Features = append(rec.Features, metadata.FeatureRange{Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion})
 		if level := o.img.Feature(f.Name); f.Name != metadata.FeatureKRaftVersion && (level < f.MinSupportedVersion || level > f.MaxSupportedVersion) {
-			return failed(faultf(ErrUnsupportedVersion, "%s is at level %d, the controller supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion))
+			return failed(errorf(ErrUnsupportedVersion, "%s is at level %d, the controller supports %d to %d", f.Name, level, f.MinSupportedVersion, f.MaxSupportedVersion))
 		}
 	}
 	o.add(rec)
@@ -51,13 +51,13 @@ func (c *Controller) UnregisterController(at At, id int32, isVoter bool) Result 
 	o := c.begin(at)
 	switch _, known := o.img.Controller(id); {
 	case o.img.MetadataVersion() < metadata.LevelUnregisterCtl:
-		return failed(faultf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelUnregisterCtl))
+		return failed(errorf(ErrUnsupportedVersion, "metadata.version is below %d", metadata.LevelUnregisterCtl))
 	case id == c.opt.NodeID:
-		return failed(faultf(ErrInvalidRequest, "Controller cannot unregister itself while it is active."))
+		return failed(errorf(ErrInvalidRequest, "Controller cannot unregister itself while it is active."))
 	case isVoter:
-		return failed(faultf(ErrInvalidRequest, "Controller %d is a voter: remove its vote first.", id))
+		return failed(errorf(ErrInvalidRequest, "Controller %d is a voter: remove its vote first.", id))
 	case !known:
-		return failed(faultf(ErrControllerIDNotRegistered, "Controller ID %d is not currently registered.", id))
+		return failed(errorf(ErrControllerIDNotRegistered, "Controller ID %d is not currently registered.", id))
 	}
 	o.add(&metadata.UnregisterControllerRecord{ControllerID: id})
 	return o.result(true, nil)

@@ -47,7 +47,7 @@ func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest
 	for i, e := range req.Entries {
 		err := checkQuotaEntity(entities[i])
 		if err == nil && count[metadata.QuotaKey(entities[i])] > 1 {
-			err = faultf(ErrInvalidRequest, "the request names the entity more than once")
+			err = errorf(ErrInvalidRequest, "the request names the entity more than once")
 		}
 		if err == nil {
 			err = o.alterQuotas(entities[i], e.Ops)
@@ -62,23 +62,23 @@ func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest
 
 func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {
 	if len(entity) == 0 {
-		return faultf(ErrInvalidRequest, "Invalid empty client quota entity")
+		return errorf(ErrInvalidRequest, "Invalid empty client quota entity")
 	}
 	types := map[string]bool{}
 	for _, part := range entity {
 		if !slices.Contains(quotaEntityTypes, part.EntityType) {
-			return faultf(ErrInvalidRequest, "Unhandled client quota entity type: %s", part.EntityType)
+			return errorf(ErrInvalidRequest, "Unhandled client quota entity type: %s", part.EntityType)
 		}
 		if types[part.EntityType] {
-			return faultf(ErrInvalidRequest, "the entity has two parts of type %s", part.EntityType)
+			return errorf(ErrInvalidRequest, "the entity has two parts of type %s", part.EntityType)
 		}
 		types[part.EntityType] = true
 		if part.EntityName != nil && *part.EntityName == "" {
-			return faultf(ErrInvalidRequest, "Empty %s not supported", part.EntityType)
+			return errorf(ErrInvalidRequest, "Empty %s not supported", part.EntityType)
 		}
 	}
 	if types["ip"] && len(types) > 1 {
-		return faultf(ErrInvalidRequest, "Invalid quota entity combination, IP entity should not be combined with User or ClientId")
+		return errorf(ErrInvalidRequest, "Invalid quota entity combination, IP entity should not be combined with User or ClientId")
 	}
 	return nil
 }
@@ -94,7 +94,7 @@ func (o *op) alterQuotas(entity []metadata.QuotaEntity, ops []kmsg.AlterClientQu
 	var recs []metadata.Record
 	for _, x := range ops {
 		if named[x.Key] {
-			return faultf(ErrInvalidRequest, "quota %s is given twice", x.Key)
+			return errorf(ErrInvalidRequest, "quota %s is given twice", x.Key)
 		}
 		named[x.Key] = true
 		old, had := o.img.ClientQuota(entity, x.Key)
@@ -119,21 +119,21 @@ func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 	kind, known := keys[key]
 	whole := func(limit float64, name string) *Error {
 		if value >= limit {
-			return faultf(ErrInvalidRequest, "Proposed value for %s is too large for %s.", key, name)
+			return errorf(ErrInvalidRequest, "Proposed value for %s is too large for %s.", key, name)
 		}
 		// Tolerate floating-point error in client-computed values.
 		if math.Abs(value-math.Round(value)) > 1e-6 {
-			return faultf(ErrInvalidRequest, "%s cannot be a fractional value.", key)
+			return errorf(ErrInvalidRequest, "%s cannot be a fractional value.", key)
 		}
 		return nil
 	}
 	switch {
 	case !known:
-		return faultf(ErrInvalidRequest, "Invalid configuration key %s", key)
+		return errorf(ErrInvalidRequest, "Invalid configuration key %s", key)
 	case math.IsNaN(value) || math.IsInf(value, 0):
-		return faultf(ErrInvalidRequest, "Quota %s must be a finite number", key)
+		return errorf(ErrInvalidRequest, "Quota %s must be a finite number", key)
 	case value <= 0:
-		return faultf(ErrInvalidRequest, "Quota %s must be greater than 0", key)
+		return errorf(ErrInvalidRequest, "Quota %s must be greater than 0", key)
 	case kind == wholeLong:
 		return whole(1<<63, "a LONG")
 	case kind == wholeInt:
@@ -149,24 +149,24 @@ func DescribeClientQuotas(image *metadata.Image, req *kmsg.DescribeClientQuotasR
 	for _, m := range req.Components {
 		switch named := m.Match != nil; {
 		case m.EntityType == "":
-			return nil, faultf(ErrInvalidRequest, "Invalid empty entity type.")
+			return nil, errorf(ErrInvalidRequest, "Invalid empty entity type.")
 		case types[m.EntityType]:
-			return nil, faultf(ErrInvalidRequest, "Entity type %s cannot appear more than once in the filter.", m.EntityType)
+			return nil, errorf(ErrInvalidRequest, "Entity type %s cannot appear more than once in the filter.", m.EntityType)
 		case !slices.Contains(quotaEntityTypes, m.EntityType):
-			return nil, faultf(ErrUnsupportedVersion, "Unsupported entity type %s", m.EntityType)
+			return nil, errorf(ErrUnsupportedVersion, "Unsupported entity type %s", m.EntityType)
 		case m.MatchType == kmsg.QuotasMatchTypeExact && !named:
-			return nil, faultf(ErrInvalidRequest, "Request specified MATCH_TYPE_EXACT, but set match string to null.")
+			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_EXACT, but set match string to null.")
 		case m.MatchType == kmsg.QuotasMatchTypeDefault && named:
-			return nil, faultf(ErrInvalidRequest, "Request specified MATCH_TYPE_DEFAULT, but also specified a match string.")
+			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_DEFAULT, but also specified a match string.")
 		case m.MatchType == kmsg.QuotasMatchTypeAny && named:
-			return nil, faultf(ErrInvalidRequest, "Request specified MATCH_TYPE_SPECIFIED, but also specified a match string.")
+			return nil, errorf(ErrInvalidRequest, "Request specified MATCH_TYPE_SPECIFIED, but also specified a match string.")
 		case m.MatchType < kmsg.QuotasMatchTypeExact || m.MatchType > kmsg.QuotasMatchTypeAny:
-			return nil, faultf(ErrInvalidRequest, "Unknown match type %d", m.MatchType)
+			return nil, errorf(ErrInvalidRequest, "Unknown match type %d", m.MatchType)
 		}
 		types[m.EntityType] = true
 	}
 	if types["ip"] && len(types) > 1 {
-		return nil, faultf(ErrInvalidRequest, "Invalid entity filter component combination. IP filter component should not be used with user or clientId filter component.")
+		return nil, errorf(ErrInvalidRequest, "Invalid entity filter component combination. IP filter component should not be used with user or clientId filter component.")
 	}
 	var out []*metadata.ClientQuota
 	for _, q := range image.ClientQuotas().All() {

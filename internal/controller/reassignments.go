@@ -28,7 +28,7 @@ func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAs
 			}
 			switch {
 			case !known:
-				out.Err = faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, r.Partition)
+				out.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, r.Partition)
 			case r.Replicas == nil:
 				out.Err = o.cancelReassignment(topic, p)
 			default:
@@ -45,12 +45,12 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 		return err
 	}
 	if factor := len(p.Replicas) - len(p.RemovingReplicas); fixedFactor && len(target) != factor {
-		return faultf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor, len(target))
+		return errorf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor, len(target))
 	}
 	if !p.Reassigning() && slices.Equal(target, p.Replicas) {
 		return nil
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.removing, b.adding = without(p.Replicas, target...), without(target, p.Replicas...)
 	// A replica added by the previous reassignment stays in the adding set until it joins the ISR.
 	for _, id := range p.AddingReplicas {
@@ -74,17 +74,17 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 
 func (o *op) checkTarget(target []int32) *Error {
 	if len(target) == 0 {
-		return faultf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
 	}
 	for i, id := range target {
 		b, ok := o.img.Broker(id)
 		switch {
 		case !ok:
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
 		case b.AllCordoned():
-			return faultf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
+			return errorf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
 		case slices.Contains(target[:i], id):
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
 		}
 	}
 	return nil
@@ -93,14 +93,14 @@ func (o *op) checkTarget(target []int32) *Error {
 // cancelReassignment removes the adding replicas and keeps the original ones.
 func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *Error {
 	if !p.Reassigning() {
-		return faultf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
+		return errorf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.replicas, b.isr = without(p.Replicas, p.AddingReplicas...), without(p.ISR, p.AddingReplicas...)
 	b.adding, b.removing = nil, nil
 	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
 	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
-		return faultf(ErrInvalidReplicaAssignment, "no original replica is in the ISR, and unclean.leader.election.enable is false")
+		return errorf(ErrInvalidReplicaAssignment, "no original replica is in the ISR, and unclean.leader.election.enable is false")
 	}
 	if rec := b.build(); rec != nil {
 		o.add(rec)

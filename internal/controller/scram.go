@@ -56,7 +56,7 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 			order = append(order, user)
 			wanted[user] = &scramAlteration{rec, err}
 		case earlier.err == nil:
-			earlier.err = faultf(ErrDuplicateResource, "A user credential cannot be altered twice in the same request")
+			earlier.err = errorf(ErrDuplicateResource, "A user credential cannot be altered twice in the same request")
 		}
 	}
 	for i := range req.Deletions {
@@ -85,11 +85,11 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 func (o *op) checkScramUser(name string, mechanism int8) *Error {
 	switch {
 	case o.img.MetadataVersion() < metadata.LevelScram:
-		return faultf(ErrUnsupportedVersion, "The current metadata version does not support SCRAM")
+		return errorf(ErrUnsupportedVersion, "The current metadata version does not support SCRAM")
 	case name == "":
-		return faultf(ErrUnacceptableCredential, "Username must not be empty")
+		return errorf(ErrUnacceptableCredential, "Username must not be empty")
 	case scramHash(mechanism) == nil:
-		return faultf(ErrUnsupportedSASLMechanism, "Unknown SCRAM mechanism")
+		return errorf(ErrUnsupportedSASLMechanism, "Unknown SCRAM mechanism")
 	}
 	return nil
 }
@@ -99,7 +99,7 @@ func (o *op) checkScramDeletion(d *kmsg.AlterUserSCRAMCredentialsRequestDeletion
 		return err
 	}
 	if _, ok := o.img.ScramCredentials().Get(metadata.ScramKey{User: d.Name, Mechanism: d.Mechanism}); !ok {
-		return faultf(ErrResourceNotFound, "Attempt to delete a user credential that does not exist")
+		return errorf(ErrResourceNotFound, "Attempt to delete a user credential that does not exist")
 	}
 	return nil
 }
@@ -110,11 +110,11 @@ func (o *op) checkScramUpsertion(u *kmsg.AlterUserSCRAMCredentialsRequestUpserti
 	}
 	switch {
 	case u.Iterations < MinScramIterations:
-		return faultf(ErrUnacceptableCredential, "Too few iterations")
+		return errorf(ErrUnacceptableCredential, "Too few iterations")
 	case u.Iterations > MaxScramIterations:
-		return faultf(ErrUnacceptableCredential, "Too many iterations")
+		return errorf(ErrUnacceptableCredential, "Too many iterations")
 	case len(u.SaltedPassword) == 0:
-		return faultf(ErrUnacceptableCredential, "The salted password must not be empty")
+		return errorf(ErrUnacceptableCredential, "The salted password must not be empty")
 	}
 	return nil
 }
@@ -172,9 +172,9 @@ func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserS
 		one := DescribedScramUser{User: user, Credentials: found[user]}
 		switch {
 		case times[user] > 1:
-			one.Credentials, one.Err = nil, faultf(ErrDuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
+			one.Credentials, one.Err = nil, errorf(ErrDuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
 		case len(found[user]) == 0:
-			one.Err = faultf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
+			one.Err = errorf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
 		}
 		out = append(out, one)
 	}

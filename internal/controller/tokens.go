@@ -37,18 +37,18 @@ func (o *op) tokenSecret() (string, *Error) {
 	secret := o.c.opt.Static.String("delegation.token.secret.key")
 	switch {
 	case secret == "":
-		return "", faultf(ErrTokenAuthDisabled, "delegation.token.secret.key is not set")
+		return "", errorf(ErrTokenAuthDisabled, "delegation.token.secret.key is not set")
 	case o.img.MetadataVersion() < metadata.LevelDelegationTokens:
-		return "", faultf(ErrUnsupportedVersion, "delegation tokens need metadata.version %d", metadata.LevelDelegationTokens)
+		return "", errorf(ErrUnsupportedVersion, "delegation tokens need metadata.version %d", metadata.LevelDelegationTokens)
 	}
 	return secret, nil
 }
 
 // lifetime returns the requested milliseconds capped by the named setting. Values <= 0 select the cap.
-func (o *op) lifetime(asked int64, setting string) time.Duration {
+func (o *op) lifetime(requested int64, setting string) time.Duration {
 	longest := o.c.opt.Static.Duration(setting)
-	if asked > 0 && asked < longest.Milliseconds() {
-		return time.Duration(asked) * time.Millisecond
+	if requested > 0 && requested < longest.Milliseconds() {
+		return time.Duration(requested) * time.Millisecond
 	}
 	return longest
 }
@@ -63,7 +63,7 @@ func (c *Controller) CreateDelegationToken(at At, req *kmsg.CreateDelegationToke
 	var renewers []string
 	for _, r := range req.Renewers {
 		if r.PrincipalType != userPrincipal {
-			return failed(faultf(ErrInvalidPrincipalType, "a renewer is a %s, not a %s", userPrincipal, r.PrincipalType))
+			return failed(errorf(ErrInvalidPrincipalType, "a renewer is a %s, not a %s", userPrincipal, r.PrincipalType))
 		}
 		renewers = append(renewers, r.PrincipalType+":"+r.PrincipalName)
 	}
@@ -92,11 +92,11 @@ func (o *op) findToken(given []byte, principal string) (*metadata.DelegationToke
 	now := o.now.UnixMilli()
 	switch {
 	case found == nil:
-		return nil, faultf(ErrTokenNotFound, "no token has this HMAC")
+		return nil, errorf(ErrTokenNotFound, "no token has this HMAC")
 	case principal != found.Owner && !slices.Contains(found.Renewers, principal):
-		return nil, faultf(ErrTokenOwnerMismatch, "%s is neither owner nor renewer of the token", principal)
+		return nil, errorf(ErrTokenOwnerMismatch, "%s is neither owner nor renewer of the token", principal)
 	case found.MaxTimestamp < now || found.ExpirationTimestamp < now:
-		return nil, faultf(ErrTokenExpired, "the token has expired")
+		return nil, errorf(ErrTokenExpired, "the token has expired")
 	}
 	return found, nil
 }

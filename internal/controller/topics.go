@@ -13,7 +13,7 @@ import (
 )
 
 // errTooManyRecords aborts an oversized request early, so that it cannot stall the controller.
-var errTooManyRecords = faultf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
+var errTooManyRecords = errorf(ErrPolicyViolation, "the request needs more than %d records, one for each topic, partition and setting: request fewer at a time, and add partitions afterwards", MaxRecordsPerRequest)
 
 // CreatedTopic is the outcome for one topic.
 type CreatedTopic struct {
@@ -34,8 +34,8 @@ type CreateTopicsReply struct{ Topics []CreatedTopic }
 func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 	o := c.begin(at)
 	var reply CreateTopicsReply
-	var refused []CreatedTopic
-	count, told := map[string]int{}, map[string]bool{}
+	var rejected []CreatedTopic
+	count, reported := map[string]int{}, map[string]bool{}
 	total := 0
 	for _, t := range req.Topics {
 		count[t.Topic]++
@@ -44,18 +44,18 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 		}
 	}
 	if total > MaxRecordsPerRequest {
-		return failed(faultf(ErrPolicyViolation, "%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards", total, MaxRecordsPerRequest))
+		return failed(errorf(ErrPolicyViolation, "%d partitions in one request, at most %d are possible: request fewer at a time, and add partitions afterwards", total, MaxRecordsPerRequest))
 	}
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		switch {
 		case count[t.Topic] > 1:
-			if !told[t.Topic] {
-				told[t.Topic] = true
-				refused = append(refused, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: faultf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic)})
+			if !reported[t.Topic] {
+				reported[t.Topic] = true
+				rejected = append(rejected, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: errorf(ErrInvalidRequest, "the request names topic %s more than once", t.Topic)})
 			}
 		case t.Topic == kafka.MetadataTopic:
-			refused = append(refused, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: faultf(ErrInvalidRequest, "topic %s cannot be created", t.Topic)})
+			rejected = append(rejected, CreatedTopic{Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1, Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic)})
 		default:
 			out, err := o.createOne(t)
 			if err != nil {
@@ -67,7 +67,7 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 			return failed(errTooManyRecords)
 		}
 	}
-	reply.Topics = append(reply.Topics, refused...)
+	reply.Topics = append(reply.Topics, rejected...)
 	if req.ValidateOnly {
 		o.recs = nil
 	}
@@ -114,28 +114,28 @@ func newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []met
 	var recs []metadata.Record
 	for _, cfg := range t.Configs {
 		if cfg.Value == nil {
-			return nil, nil, faultf(ErrInvalidConfig, "Null value not supported for topic configs: %s", cfg.Name)
+			return nil, nil, errorf(ErrInvalidConfig, "Null value not supported for topic configs: %s", cfg.Name)
 		}
 		overrides[cfg.Name] = *cfg.Value
 		recs = append(recs, &metadata.ConfigRecord{ResourceType: metadata.ResourceTopic, ResourceName: t.Topic, Name: cfg.Name, Value: cfg.Value})
 	}
 	for name, value := range overrides {
 		if len(value) > maxConfigLength {
-			return nil, nil, faultf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
+			return nil, nil, errorf(ErrInvalidConfig, "the value of %s is longer than %d", name, maxConfigLength)
 		}
 	}
 	if err := cmp.Or(config.ValidateTopic(overrides), checkSupported(metadata.ResourceTopic, nil, overrides)); err != nil {
-		return nil, nil, faultf(ErrInvalidConfig, "%v", err)
+		return nil, nil, errorf(ErrInvalidConfig, "%v", err)
 	}
 	return overrides, recs, nil
 }
 
 func (o *op) checkName(name string) *Error {
 	if wrong := kafka.ValidTopicName(name); wrong != "" {
-		return faultf(ErrInvalidTopic, "%s", wrong)
+		return errorf(ErrInvalidTopic, "%s", wrong)
 	}
 	if _, exists := o.img.Topic(name); exists {
-		return faultf(ErrTopicAlreadyExists, "Topic '%s' already exists.", name)
+		return errorf(ErrTopicAlreadyExists, "Topic '%s' already exists.", name)
 	}
 	if !strings.ContainsAny(name, "._") {
 		return nil
@@ -148,7 +148,7 @@ func (o *op) checkName(name string) *Error {
 		}
 	}
 	if other, taken := o.metricNames[strings.ReplaceAll(name, ".", "_")]; taken {
-		return faultf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
+		return errorf(ErrInvalidTopic, "Topic '%s' collides with existing topic: %s", name, other)
 	}
 	return nil
 }
@@ -167,10 +167,10 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 	}
 	partitions, factor := int(t.NumPartitions), int(t.ReplicationFactor)
 	if factor < -1 || factor == 0 {
-		return nil, faultf(ErrInvalidReplicationFactor, "Replication factor must be larger than 0, or -1 to use the default value.")
+		return nil, errorf(ErrInvalidReplicationFactor, "Replication factor must be larger than 0, or -1 to use the default value.")
 	}
 	if partitions < -1 || partitions == 0 {
-		return nil, faultf(ErrInvalidPartitions, "Number of partitions was set to an invalid non-positive value.")
+		return nil, errorf(ErrInvalidPartitions, "Number of partitions was set to an invalid non-positive value.")
 	}
 	if partitions == -1 {
 		partitions = o.c.opt.Static.Int("num.partitions")
@@ -190,7 +190,7 @@ func (o *op) placeAll(partitions, factor int) ([][]int32, *Error) {
 	for i := range out {
 		out[i] = p.place(factor)
 		if !slices.ContainsFunc(out[i], o.activeBroker) {
-			return nil, faultf(ErrInvalidReplicationFactor, "no replica chosen for partition %d is alive", i)
+			return nil, errorf(ErrInvalidReplicationFactor, "no replica chosen for partition %d is alive", i)
 		}
 	}
 	return out, nil
@@ -203,15 +203,15 @@ func (o *op) activeBroker(id int32) bool {
 
 func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error) {
 	if t.ReplicationFactor != -1 || t.NumPartitions != -1 {
-		return nil, faultf(ErrInvalidRequest, "a manual assignment was given, but replication factor or partitions are not -1")
+		return nil, errorf(ErrInvalidRequest, "a manual assignment was given, but replication factor or partitions are not -1")
 	}
 	out := make([][]int32, len(t.ReplicaAssignment))
 	for _, a := range t.ReplicaAssignment {
 		if a.Partition < 0 || int(a.Partition) >= len(out) {
-			return nil, faultf(ErrInvalidReplicaAssignment, "partition numbers must be 0 to %d, %d is not", len(out)-1, a.Partition)
+			return nil, errorf(ErrInvalidReplicaAssignment, "partition numbers must be 0 to %d, %d is not", len(out)-1, a.Partition)
 		}
 		if out[a.Partition] != nil {
-			return nil, faultf(ErrInvalidReplicaAssignment, "partition %d is assigned twice", a.Partition)
+			return nil, errorf(ErrInvalidReplicaAssignment, "partition %d is assigned twice", a.Partition)
 		}
 		if err := o.checkAssignment(a.Replicas, len(t.ReplicaAssignment[0].Replicas)); err != nil {
 			return nil, err
@@ -223,24 +223,24 @@ func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *E
 
 func (o *op) checkAssignment(replicas []int32, factor int) *Error {
 	if len(replicas) == 0 {
-		return faultf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
 	}
 	for i, id := range replicas {
 		b, ok := o.img.Broker(id)
 		switch {
 		case !ok:
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
 		case b.AllCordoned():
-			return faultf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
+			return errorf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
 		case slices.Contains(replicas[:i], id):
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
 		}
 	}
 	if len(replicas) != factor {
-		return faultf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas), factor)
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas), factor)
 	}
 	if !slices.ContainsFunc(replicas, o.activeBroker) {
-		return faultf(ErrInvalidReplicaAssignment, "no assigned broker is alive")
+		return errorf(ErrInvalidReplicaAssignment, "no assigned broker is alive")
 	}
 	return nil
 }
@@ -275,7 +275,7 @@ type DeleteTopicsReply struct{ Topics []DeletedTopic }
 // DeleteTopics deletes topics by name or ID. The caller must remove unauthorized topics first.
 func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 	if !c.opt.Static.Bool("delete.topic.enable") {
-		return failed(faultf(ErrTopicDeletionDisabled, "delete.topic.enable is false"))
+		return failed(errorf(ErrTopicDeletionDisabled, "delete.topic.enable is false"))
 	}
 	o := c.begin(at)
 	wanted := req.Topics
@@ -294,16 +294,16 @@ func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 		}
 	}
 	var reply DeleteTopicsReply
-	answered := map[DeletedTopic]bool{}
+	seen := map[DeletedTopic]bool{}
 	for _, t := range wanted {
 		out := DeletedTopic{TopicID: t.TopicID}
 		if t.Topic != nil {
 			out.Name = *t.Topic
 		}
-		if answered[out] {
+		if seen[out] {
 			continue
 		}
-		answered[out] = true
+		seen[out] = true
 		out = o.deleteOne(out, t.Topic != nil, names, ids)
 		reply.Topics = append(reply.Topics, out)
 	}
@@ -316,19 +316,19 @@ func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids 
 	var ok bool
 	switch {
 	case byName == hasID:
-		out.Err = faultf(ErrInvalidRequest, "a topic is named either by name or by id")
+		out.Err = errorf(ErrInvalidRequest, "a topic is named either by name or by id")
 		return out
 	case byName:
 		if topic, ok = o.c.img.Topic(out.Name); !ok {
-			out.Err = faultf(ErrUnknownTopicOrPartition, "no topic %s", out.Name)
+			out.Err = errorf(ErrUnknownTopicOrPartition, "no topic %s", out.Name)
 		}
 	default:
 		if topic, ok = o.c.img.TopicByID(out.TopicID); !ok {
-			out.Err = faultf(ErrUnknownTopicID, "no topic has id %s", out.TopicID)
+			out.Err = errorf(ErrUnknownTopicID, "no topic has id %s", out.TopicID)
 		}
 	}
 	if names[out.Name] > 1 && byName || topic != nil && ids[topic.ID] > 1 || !byName && ids[out.TopicID] > 1 {
-		out.Err = faultf(ErrInvalidRequest, "the request names the topic more than once")
+		out.Err = errorf(ErrInvalidRequest, "the request names the topic more than once")
 	}
 	if topic != nil {
 		out.Name, out.TopicID = topic.Name, topic.ID
@@ -361,7 +361,7 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 	var reply CreatePartitionsReply
 	for name, n := range count {
 		if n > 1 {
-			reply.Topics = append(reply.Topics, GrownTopic{name, faultf(ErrInvalidRequest, "the request names topic %s more than once", name)})
+			reply.Topics = append(reply.Topics, GrownTopic{name, errorf(ErrInvalidRequest, "the request names topic %s more than once", name)})
 		}
 	}
 	slices.SortFunc(reply.Topics, func(a, b GrownTopic) int { return strings.Compare(a.Name, b.Name) })
@@ -384,17 +384,17 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	topic, ok := o.img.Topic(t.Topic)
 	if !ok {
-		return faultf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
+		return errorf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
 	}
 	now := topic.NumPartitions()
 	more := int(t.Count) - now
 	switch {
 	case more <= 0:
-		return faultf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, now, t.Count)
+		return errorf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, now, t.Count)
 	case more > MaxRecordsPerRequest:
-		return faultf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
+		return errorf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
 	case t.Assignment != nil && len(t.Assignment) != more:
-		return faultf(ErrInvalidReplicaAssignment, "%d partitions are to be added, but %d assignments are given", more, len(t.Assignment))
+		return errorf(ErrInvalidReplicaAssignment, "%d partitions are to be added, but %d assignments are given", more, len(t.Assignment))
 	}
 	if err := o.charge(more); err != nil {
 		return err

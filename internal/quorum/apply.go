@@ -9,11 +9,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"go.etcd.io/raft/v3"
+
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	"go.etcd.io/raft/v3"
 )
 
 // machine connects the controller to the metadata log. A standby replays committed entries; the active controller
@@ -39,17 +40,17 @@ type machine struct {
 
 	// waiting holds pending writes and reading holds pending reads, both in index order.
 	waiting, reading []waiter
-	asked            uint64 // sequence number of the last ReadIndex request
+	readSeq          uint64 // sequence number of the last ReadIndex request
 }
 
 // waiter is a request that completes when index is committed. A request without records also needs a later ReadIndex
 // confirmation, because the leader may have been deposed without knowing.
 type waiter struct {
-	index  uint64
-	asked  uint64 // ReadIndex request to wait for, or 0
-	r      *Request
-	result controller.Result
-	err    error
+	index   uint64
+	readSeq uint64 // ReadIndex request to wait for, or 0
+	r       *Request
+	result  controller.Result
+	err     error
 }
 
 func newMachine(c *controller.Controller, n *node, level metadata.Level, logger *slog.Logger) *machine {
@@ -101,17 +102,17 @@ func (m *machine) known() bool {
 
 // apply replays a committed entry, unless it was replayed when proposed, and completes its waiters.
 func (m *machine) apply(c committed) error {
-	if c.Place.EndOffset > m.replayed {
+	if c.Position.EndOffset > m.replayed {
 		if err := m.replay(c.Batch); err != nil {
 			return err
 		}
 		// While active, this is an entry that raft itself appended after all proposals.
-		m.lastIndex = c.Place.Index
+		m.lastIndex = c.Position.Index
 	}
-	m.controller.CommittedTo(c.Place.EndOffset)
+	m.controller.CommittedTo(c.Position.EndOffset)
 	// Publish first, so that callers can read their own writes.
 	m.publish()
-	m.answer(c.Place.Index)
+	m.complete(c.Position.Index)
 	return nil
 }
 
@@ -149,7 +150,7 @@ func decodeRecords(b record.Batch) ([]metadata.Record, error) {
 }
 
 // complete finishes the requests that wait for entries up to the committed index.
-func (m *machine) answer(index uint64) {
+func (m *machine) complete(index uint64) {
 	for len(m.waiting) > 0 && m.waiting[0].index <= index {
 		m.waiting[0].finish()
 		m.waiting = m.waiting[1:]
@@ -159,35 +160,35 @@ func (m *machine) answer(index uint64) {
 
 // release finishes the confirmed reads up to index.
 func (m *machine) release(index uint64) {
-	for len(m.reading) > 0 && m.reading[0].index <= index && m.reading[0].asked == 0 {
+	for len(m.reading) > 0 && m.reading[0].index <= index && m.reading[0].readSeq == 0 {
 		m.reading[0].finish()
 		m.reading = m.reading[1:]
 	}
 }
 
 // confirmReads issues a ReadIndex request if reads have arrived since the last one.
-func (m *machine) ask() error {
-	if n := len(m.reading); n == 0 || m.reading[n-1].asked <= m.asked {
+func (m *machine) confirmReads() error {
+	if n := len(m.reading); n == 0 || m.reading[n-1].readSeq <= m.readSeq {
 		return nil
 	}
-	return m.askAgain()
+	return m.reconfirmReads()
 }
 
 // reconfirmReads issues a ReadIndex request for all pending reads. It is also needed after a voter change, when earlier
 // requests may never complete.
-func (m *machine) askAgain() error {
+func (m *machine) reconfirmReads() error {
 	if len(m.reading) == 0 {
 		return nil
 	}
-	m.asked++
-	return m.node.askLeading(m.asked)
+	m.readSeq++
+	return m.node.readIndex(m.readSeq)
 }
 
 // confirmed handles a majority's confirmation of the given ReadIndex request and all earlier ones.
-func (m *machine) confirmed(asked uint64) {
+func (m *machine) confirmed(seq uint64) {
 	for i := range m.reading {
-		if m.reading[i].asked <= asked {
-			m.reading[i].asked = 0
+		if m.reading[i].readSeq <= seq {
+			m.reading[i].readSeq = 0
 		}
 	}
 	m.release(m.node.applied.Index)
@@ -214,7 +215,7 @@ func (m *machine) abandon() {
 }
 
 // resignIfDeposed deactivates the controller if its term of leadership has ended.
-func (m *machine) moved() {
+func (m *machine) resignIfDeposed() {
 	if m.active && (!m.node.leading() || m.node.term != m.term) {
 		m.resign()
 	}
@@ -241,7 +242,7 @@ func (m *machine) activate(now time.Time) (bool, error) {
 	}
 	m.active, m.term = true, m.node.term
 	m.log.Info("active controller", "epoch", m.term, "offset", m.replayed)
-	err := m.take(m.controller.Activate(controller.At{Now: now, Next: m.replayed}, m.level), now)
+	err := m.proposeResult(m.controller.Activate(controller.At{Now: now, Next: m.replayed}, m.level), now)
 	m.begun = m.lastIndex
 	return true, err
 }
@@ -303,14 +304,14 @@ func (m *machine) handleTogether(asked []*Request, now time.Time) error {
 // park proposes a request's records and queues its response until they commit or leadership is confirmed.
 func (m *machine) park(r *Request, result controller.Result, err error, now time.Time) error {
 	if err == nil {
-		err2 := m.take(result, now)
+		err2 := m.proposeResult(result, now)
 		if errors.Is(err2, ErrNotController) {
 			r.Done(nil, err2)
 			return nil
 		}
-		var refused *recordsError
-		if errors.As(err2, &refused) {
-			err = refused
+		var rejected *recordsError
+		if errors.As(err2, &rejected) {
+			err = rejected
 		} else if err2 != nil {
 			return err2
 		}
@@ -328,7 +329,7 @@ func (m *machine) park(r *Request, result controller.Result, err error, now time
 		w.finish()
 		return nil
 	}
-	w.asked = m.asked + 1
+	w.readSeq = m.readSeq + 1
 	m.reading = append(m.reading, w)
 	return nil
 }
@@ -356,7 +357,7 @@ func (m *machine) tick(now time.Time) error {
 			return nil
 		}
 		result := m.controller.Tick(controller.At{Now: now, Next: m.replayed})
-		if err := m.take(result, now); errors.Is(err, ErrNotController) {
+		if err := m.proposeResult(result, now); errors.Is(err, ErrNotController) {
 			return nil
 		} else if err != nil {
 			return err
@@ -375,7 +376,7 @@ func (e *recordsError) Error() string { return "records cannot be written: " + e
 func (e *recordsError) Unwrap() error { return e.err }
 
 // proposeResult proposes and replays a result's records. On ErrNotController or *recordsError, nothing was proposed.
-func (m *machine) take(result controller.Result, now time.Time) error {
+func (m *machine) proposeResult(result controller.Result, now time.Time) error {
 	batches, err := m.build(result, now)
 	if err != nil {
 		return &recordsError{err}

@@ -33,21 +33,21 @@ type Core struct {
 	full         atomic.Bool // blocked on a full disk
 	kraftVersion int16
 
-	node    *node
-	machine *machine
-	keeper  *keeper
-	mirror  metadata.QuorumState // as last written
+	node        *node
+	machine     *machine
+	snapshotter *snapshotter
+	mirror      metadata.QuorumState // as last written
 	// nextTick is the time of the next raft tick.
 	nextTick time.Time
 	// Time of the next early campaign and number of attempts left; see scheduleCampaign.
-	canvassing time.Time
-	canvasses  int
-	served     bool                  // it was active, or has followed a leader
-	change     *memberChange         // pending voter change, or nil
-	met        map[uint64]Voter      // peers seen before the voter set was known, by raft ID
-	heard      map[uint64]voterTimes // other voters' activity in this term, by raft ID
-	successors map[uint64]successor  // by the raft id of the voter that each may replace
-	ticks      uint64                // raft ticks since the start
+	nextCampaign  time.Time
+	campaignsLeft int
+	served        bool                  // it was active, or has followed a leader
+	change        *memberChange         // pending voter change, or nil
+	extraPeers    map[uint64]Voter      // peers seen before the voter set was known, by raft ID
+	voterTimes    map[uint64]voterTimes // other voters' activity in this term, by raft ID
+	successors    map[uint64]successor  // by the raft id of the voter that each may replace
+	ticks         uint64                // raft ticks since the start
 }
 
 // Request is a pending Host.Do call.
@@ -93,13 +93,13 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Core{o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, met: map[uint64]Voter{}, heard: map[uint64]voterTimes{}}
+	c := &Core{o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{}, voterTimes: map[uint64]voterTimes{}}
 	c.successors = map[uint64]successor{}
-	store.waitForRoom, store.hasRoom = c.waitForRoom, func() { c.full.Store(false) }
-	if c.keeper, err = newKeeper(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Beside, o.Logger); err != nil {
+	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
+	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Beside, o.Logger); err != nil {
 		return nil, err
 	}
-	for _, rec := range c.keeper.head {
+	for _, rec := range c.snapshotter.head {
 		if version, ok := rec.(*metadata.KRaftVersion); ok {
 			c.kraftVersion = version.KRaftVersion
 		}
@@ -113,7 +113,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	if err := c.machine.load(o.FS, dir, store.state.snapshot); err != nil {
 		return nil, err
 	}
-	c.board = newStatusBoard(Status{LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters), snapshots: c.keeper.list})
+	c.board = newStatusBoard(Status{LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters), snapshots: c.snapshotter.list})
 	c.observers = &observers{
 		clusterID: o.Identity.ClusterID, nodeID: o.Identity.NodeID, fs: o.FS, dir: dir, log: store.log, board: c.board,
 		now: o.Now, code: o.ErrorCode, seen: map[observerKey]observer{},
@@ -132,7 +132,7 @@ func (c *Core) Begin() error {
 		}
 	} else {
 		// Campaigning early is safe: if a leader exists, its followers reject the pre-vote.
-		c.canvass()
+		c.scheduleCampaign()
 	}
 	c.nextTick = c.o.Now().Add(c.tickInterval())
 	return c.settle()
@@ -142,7 +142,7 @@ func (c *Core) tickInterval() time.Duration { return c.o.Config.ElectionTimeout 
 
 // Turn runs one event loop iteration: it ticks raft if due, drains it (persist, send, apply), proposes the requests and
 // drains again. All proposals of a call share one write and fsync.
-func (c *Core) Turn(asked []*Request) error {
+func (c *Core) Turn(requests []*Request) error {
 	now := c.o.Now()
 	if !now.Before(c.nextTick) {
 		c.nextTick = now.Add(c.tickInterval())
@@ -151,16 +151,16 @@ func (c *Core) Turn(asked []*Request) error {
 			return err
 		}
 	}
-	if err := c.stand(now); err != nil {
+	if err := c.maybeCampaign(now); err != nil {
 		return err
 	}
 	if err := c.settle(); err != nil {
 		return err
 	}
-	if err := c.propose(now, asked); err != nil {
+	if err := c.propose(now, requests); err != nil {
 		return err
 	}
-	if err := c.keep(now); err != nil {
+	if err := c.maintain(now); err != nil {
 		return err
 	}
 	return c.settle()
@@ -172,8 +172,8 @@ func (c *Core) Deadline() time.Time {
 	if at, ok := c.machine.nextDeadline(); ok && at.Before(next) {
 		next = at
 	}
-	if c.canvasses > 0 && c.canvassing.Before(next) {
-		next = c.canvassing
+	if c.campaignsLeft > 0 && c.nextCampaign.Before(next) {
+		next = c.nextCampaign
 	}
 	return next
 }
@@ -188,7 +188,7 @@ func (c *Core) Abandon() {
 // Close waits for any snapshot write and closes the log. err is the failure that stopped the Core, or nil on a clean
 // shutdown.
 func (c *Core) Close(err error) error {
-	c.keeper.wait()
+	c.snapshotter.wait()
 	if err == nil {
 		return c.node.store.close()
 	}
@@ -222,51 +222,51 @@ func (c *Core) setEndpoints(endpoints []metadata.VoterEndpoint) {
 
 // waitForDiskSpace blocks the voter for one retry interval on a full disk and reports whether to retry. During startup
 // it returns false, so that startup fails.
-func (c *Core) waitForRoom() bool {
+func (c *Core) waitForDiskSpace() bool {
 	if !c.served || c.o.Pause == nil {
 		return false
 	}
 	if !c.full.Swap(true) && c.o.NeedRoom != nil {
 		c.o.NeedRoom()
 	}
-	return c.o.Pause(roomInterval)
+	return c.o.Pause(diskFullRetryInterval)
 }
 
 // diskFullRetryInterval is the delay between write attempts on a full disk.
-const roomInterval = 100 * time.Millisecond
+const diskFullRetryInterval = 100 * time.Millisecond
 
 // campaignStagger separates the voters' early campaigns; campaignTries limits each voter's attempts.
 const (
-	canvassInterval = 50 * time.Millisecond
-	canvassTries    = 20
+	campaignStagger = 50 * time.Millisecond
+	campaignTries   = 20
 )
 
 // scheduleCampaign schedules a campaign ahead of the election timeout, at startup or when the leader's process has
 // exited. Voters are staggered by node ID.
-func (c *Core) canvass() {
-	turn := 0
+func (c *Core) scheduleCampaign() {
+	rank := 0
 	if len(c.node.voters) == 0 {
 		return // not a voter yet
 	}
 	for _, v := range c.node.voters {
 		if v.VoterID < c.o.Identity.NodeID && raftIDOf(v) != c.node.leader {
-			turn++
+			rank++
 		}
 	}
-	c.canvassing, c.canvasses = c.o.Now().Add(time.Duration(turn+1)*canvassInterval), canvassTries
+	c.nextCampaign, c.campaignsLeft = c.o.Now().Add(time.Duration(rank+1)*campaignStagger), campaignTries
 }
 
 // maybeCampaign starts a scheduled early campaign if it is due and no leader is known.
-func (c *Core) stand(now time.Time) error {
-	if c.canvasses == 0 || now.Before(c.canvassing) {
+func (c *Core) maybeCampaign(now time.Time) error {
+	if c.campaignsLeft == 0 || now.Before(c.nextCampaign) {
 		return nil
 	}
-	c.canvasses--
+	c.campaignsLeft--
 	if c.node.leader != 0 {
-		c.canvasses = 0
+		c.campaignsLeft = 0
 		return nil
 	}
-	c.canvassing = now.Add(time.Duration(len(c.node.voters)) * canvassInterval)
+	c.nextCampaign = now.Add(time.Duration(len(c.node.voters)) * campaignStagger)
 	if c.node.role != raft.StateFollower && c.node.role != raft.StatePreCandidate {
 		return nil
 	}
@@ -274,20 +274,20 @@ func (c *Core) stand(now time.Time) error {
 }
 
 // propose runs the requests and due timer tasks, and appends their records.
-func (c *Core) propose(now time.Time, asked []*Request) error {
+func (c *Core) propose(now time.Time, requests []*Request) error {
 	if !c.machine.active {
-		for _, r := range asked {
+		for _, r := range requests {
 			r.Done(nil, ErrNotController)
 		}
 		return nil
 	}
-	if err := c.machine.handle(asked, now); err != nil {
+	if err := c.machine.handle(requests, now); err != nil {
 		return err
 	}
 	if err := c.machine.tick(now); err != nil {
 		return err
 	}
-	if err := c.machine.ask(); err != nil {
+	if err := c.machine.confirmReads(); err != nil {
 		return err
 	}
 	return c.settle()
@@ -296,14 +296,14 @@ func (c *Core) propose(now time.Time, asked []*Request) error {
 // settle drains raft and updates the controller and the published status.
 func (c *Core) settle() error {
 	for {
-		err := c.node.drain(follower{send: c.send, restored: c.restored, moved: c.machine.moved, applied: c.applied, confirmed: c.machine.confirmed})
+		err := c.node.drain(readyHandlers{send: c.send, restored: c.restored, stateChanged: c.machine.resignIfDeposed, applied: c.applied, confirmed: c.machine.confirmed})
 		if err != nil {
 			return err
 		}
 		if err := c.machine.verify(); err != nil {
 			return err
 		}
-		changed := c.follow()
+		changed := c.noteLeaderChange()
 		activated, err := c.machine.activate(c.o.Now())
 		if err != nil {
 			return err
@@ -317,14 +317,14 @@ func (c *Core) settle() error {
 }
 
 // noteLeaderChange resets per-term state if the leader or epoch changed, and reports whether it did.
-func (c *Core) follow() (changed bool) {
+func (c *Core) noteLeaderChange() (changed bool) {
 	s := c.board.get()
 	leaderID := c.leaderID()
 	if s.LeaderID == leaderID && s.LeaderEpoch == int32(c.node.term) && s.Leading == c.node.leading() {
 		return false
 	}
 	c.observers.forget()
-	clear(c.heard)
+	clear(c.voterTimes)
 	clear(c.successors)
 	c.abandonChange()
 	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0, "fromLeader", s.LeaderID,
@@ -363,7 +363,7 @@ func (c *Core) publish(changed bool) {
 	c.board.update(func(s *Status) {
 		s.LeaderID, s.LeaderEpoch, s.Leading = c.leaderID(), int32(c.node.term), c.node.leading()
 		s.HighWatermark, s.Active, s.Voting = hw, c.machine.serving(), c.node.voting()
-		s.Voters, s.snapshots = c.endpoints(c.node.voters), c.keeper.list
+		s.Voters, s.snapshots = c.endpoints(c.node.voters), c.snapshotter.list
 	})
 }
 
@@ -389,9 +389,9 @@ func (c *Core) writeMirror() error {
 
 // applied handles a committed entry.
 func (c *Core) applied(e committed) error {
-	c.keeper.grew(len(e.Batch))
+	c.snapshotter.grew(len(e.Batch))
 	if c.changed(e.Entry) && c.node.leading() {
-		if err := c.machine.askAgain(); err != nil {
+		if err := c.machine.reconfirmReads(); err != nil {
 			return err
 		}
 	}
@@ -400,7 +400,7 @@ func (c *Core) applied(e committed) error {
 
 // restored loads a snapshot installed from the leader.
 func (c *Core) restored(at position) error {
-	if err := c.keeper.reload(c.o.Now()); err != nil {
+	if err := c.snapshotter.reload(c.o.Now()); err != nil {
 		return err
 	}
 	if err := c.machine.load(c.o.FS, c.node.store.dir, at); err != nil {

@@ -17,7 +17,7 @@ import (
 // loop and is safe for concurrent use.
 func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumRequest) (*kmsg.DescribeQuorumResponse, error) {
 	resp := req.ResponseKind().(*kmsg.DescribeQuorumResponse)
-	places, err := h.voterPlaces(ctx)
+	progress, err := h.votersProgress(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -39,7 +39,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 				part.ErrorMessage = message(req.Version, ErrNotLeaderOrFollower)
 			default:
 				part.LeaderID, part.LeaderEpoch, part.HighWatermark = status.LeaderID, status.LeaderEpoch, status.HighWatermark
-				part.CurrentVoters = describeVoters(status, places)
+				part.CurrentVoters = describeVoters(status, progress)
 				part.Observers = slices.DeleteFunc(h.core.observers.list(), func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
 					return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID}) // it has become a voter since
 				})
@@ -70,12 +70,12 @@ func message(version int16, err error) *string {
 
 // voterTimes holds when a voter last responded and was last caught up, and the leader's last index at that response.
 type voterTimes struct {
-	heard, caughtUp time.Time
-	last            uint64
+	lastResponse, caughtUp time.Time
+	last                   uint64
 }
 
 // recordResponse updates a voter's times on the leader. Append and heartbeat responses stand in for KRaft fetches.
-func (c *Core) hear(m *pb.Message) {
+func (c *Core) recordResponse(m *pb.Message) {
 	if t := m.GetType(); t != pb.MsgAppResp && t != pb.MsgHeartbeatResp || !c.node.leading() {
 		return
 	}
@@ -88,46 +88,46 @@ func (c *Core) hear(m *pb.Message) {
 			last = p.Match
 		}
 	})
-	now, times := c.o.Now(), c.heard[m.GetFrom()]
+	now, times := c.o.Now(), c.voterTimes[m.GetFrom()]
 	switch {
 	case has >= last:
 		times.caughtUp = now
-	case has >= times.last && !times.heard.IsZero():
-		times.caughtUp = times.heard
+	case has >= times.last && !times.lastResponse.IsZero():
+		times.caughtUp = times.lastResponse
 	}
-	times.heard, times.last = now, last
-	c.heard[m.GetFrom()] = times
+	times.lastResponse, times.last = now, last
+	c.voterTimes[m.GetFrom()] = times
 }
 
 // voterProgress is the leader's view of one voter.
-type voterPlace struct {
+type voterProgress struct {
 	end   int64 // log end offset, or -1
 	times voterTimes
 }
 
 // votersProgress returns the progress of all voters, by raft ID.
-func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
-	found := make(chan map[uint64]voterPlace, 1)
+func (h *Host) votersProgress(ctx context.Context) (map[uint64]voterProgress, error) {
+	found := make(chan map[uint64]voterProgress, 1)
 	err := h.post(func() error {
-		places := map[uint64]voterPlace{}
+		progress := map[uint64]voterProgress{}
 		h.core.node.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
-			place := voterPlace{end: -1, times: h.core.heard[id]}
+			pos := voterProgress{end: -1, times: h.core.voterTimes[id]}
 			if end, ok := h.core.node.store.runs.offset(p.Match + 1); ok && p.Match > 0 {
-				place.end = end
+				pos.end = end
 			}
-			places[id] = place
+			progress[id] = pos
 		})
 		now := h.core.o.Now()
-		places[h.core.node.id] = voterPlace{end: h.core.node.store.runs.nextOffs, times: voterTimes{heard: now, caughtUp: now}}
-		found <- places
+		progress[h.core.node.id] = voterProgress{end: h.core.node.store.runs.nextOffs, times: voterTimes{lastResponse: now, caughtUp: now}}
+		found <- progress
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
 	select {
-	case places := <-found:
-		return places, nil
+	case progress := <-found:
+		return progress, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-h.done:
@@ -136,15 +136,15 @@ func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
 }
 
 // describeVoters lists the voters. Timestamps are -1 until a voter responds to this leader.
-func describeVoters(s *Status, places map[uint64]voterPlace) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
+func describeVoters(s *Status, progress map[uint64]voterProgress) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for _, v := range s.Voters {
 		r := kmsg.NewDescribeQuorumResponseTopicPartitionReplicaState()
 		r.ReplicaID, r.ReplicaDirectoryID, r.LogEndOffset = v.VoterID, v.VoterDirectoryID, -1
 		r.LastFetchTimestamp, r.LastCaughtUpTimestamp = -1, -1
-		if place, ok := places[raftIDOf(v)]; ok {
-			r.LogEndOffset = place.end
-			r.LastFetchTimestamp, r.LastCaughtUpTimestamp = milliOr(place.times.heard), milliOr(place.times.caughtUp)
+		if pos, ok := progress[raftIDOf(v)]; ok {
+			r.LogEndOffset = pos.end
+			r.LastFetchTimestamp, r.LastCaughtUpTimestamp = milliOr(pos.times.lastResponse), milliOr(pos.times.caughtUp)
 		}
 		out = append(out, r)
 	}

@@ -65,11 +65,11 @@ func Formed(fsys vfs.FS, dir string) error {
 type Formation struct {
 	self   func() Voter
 	ids    []int32 // of all voters, sorted
-	voters map[int32]heardVoter
+	voters map[int32]peerStatement
 	// result is the agreed voter set. Once set, it is the one that this voter reports.
-	result  []Voter
-	written bool  // result is on disk
-	refused error // set if the quorum was formed without this directory
+	result   []Voter
+	written  bool  // result is on disk
+	rejected error // set if the quorum was formed without this directory
 }
 
 // Statement is the self-description that a controller includes in every QuorumPeer request and response.
@@ -83,7 +83,7 @@ type Statement struct {
 func NewFormation(self func() Voter, ids []int32) *Formation {
 	ids = slices.Clone(ids)
 	slices.Sort(ids)
-	return &Formation{self: self, ids: ids, voters: map[int32]heardVoter{}}
+	return &Formation{self: self, ids: ids, voters: map[int32]peerStatement{}}
 }
 
 // Statement returns this voter's current statement.
@@ -94,17 +94,17 @@ func (f *Formation) Statement() Statement {
 // Decide returns the agreed voters, to be passed to Format. Until there is agreement, waitsFor describes the missing
 // peers. It returns *EmptiedDiskError if the quorum was formed without this directory.
 func (f *Formation) Decide() (voters []Voter, waitsFor string, err error) {
-	if f.refused == nil {
+	if f.rejected == nil {
 		f.result = f.agreed()
 	}
-	return f.result, f.waitsFor(), f.refused
+	return f.result, f.waitsFor(), f.rejected
 }
 
 // MarkWritten records that the agreed set is on disk, so that later statements have Formed set.
 func (f *Formation) Wrote() { f.written = true }
 
 // peerStatement is a peer's latest statement.
-type heardVoter struct {
+type peerStatement struct {
 	voter  Voter
 	stated []Voter // its proposed or actual voter set, or nil
 	formed bool
@@ -134,7 +134,7 @@ func (f *Formation) Heard(from Identity, st Statement) {
 		voters, _ := decodeVoters(stated)
 		old := func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID != me.VoterDirectoryID }
 		if formed && slices.ContainsFunc(voters, old) {
-			f.refused = &EmptiedDiskError{Self: me, Voter: from.NodeID}
+			f.rejected = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 		}
 		return
 	}
@@ -146,7 +146,7 @@ func (f *Formation) Heard(from Identity, st Statement) {
 	if known.past[from.DirectoryID] {
 		return
 	}
-	next := heardVoter{voter: one, formed: formed, past: known.past}
+	next := peerStatement{voter: one, formed: formed, past: known.past}
 	if known.voter.VoterDirectoryID != from.DirectoryID && known.past != nil {
 		next.past = maps.Clone(known.past)
 		next.past[known.voter.VoterDirectoryID] = true
@@ -162,7 +162,7 @@ func (f *Formation) Heard(from Identity, st Statement) {
 	f.voters[from.NodeID] = next
 	// An empty or undecodable voter set is no evidence against this directory.
 	if formed && len(next.stated) > 0 && !slices.ContainsFunc(next.stated, func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID }) {
-		f.refused = &EmptiedDiskError{Self: me, Voter: from.NodeID}
+		f.rejected = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 	}
 }
 
@@ -248,33 +248,33 @@ func (m *Mesh) Form(ctx context.Context, ids []int32, waiting func(string)) ([]V
 	m.mu.Lock()
 	m.formation = f
 	m.mu.Unlock()
-	asking, stop := context.WithCancel(ctx)
+	polling, stop := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		m.ask(asking, f)
+		m.poll(polling, f)
 	}()
 	defer func() {
 		stop()
 		<-done
 	}()
-	told := ""
+	logged := ""
 	for {
 		m.mu.Lock()
-		result, text, refused := f.Decide()
+		result, text, rejected := f.Decide()
 		m.mu.Unlock()
 		switch {
-		case refused != nil:
-			return nil, refused
+		case rejected != nil:
+			return nil, rejected
 		case result != nil:
 			return result, nil
 		}
-		if text != told && text != "" {
+		if text != logged && text != "" {
 			waiting(text)
-			told = text
+			logged = text
 		}
 		select {
-		case <-m.heard:
+		case <-m.observed:
 		case <-ctx.Done():
 			return nil, fmt.Errorf("the quorum is not formed: %s: %w", text, ctx.Err())
 		}
@@ -292,7 +292,7 @@ func (m *Mesh) Wrote() {
 const formInterval = 50 * time.Millisecond
 
 // poll exchanges statements with the other voters until ctx is done.
-func (m *Mesh) ask(ctx context.Context, f *Formation) {
+func (m *Mesh) poll(ctx context.Context, f *Formation) {
 	conns := map[int32]*wire.Conn{}
 	defer func() {
 		for _, c := range conns {
@@ -301,19 +301,19 @@ func (m *Mesh) ask(ctx context.Context, f *Formation) {
 	}()
 	ticker := time.NewTicker(formInterval)
 	defer ticker.Stop()
-	told := map[int32]string{}
+	logged := map[int32]string{}
 	for {
 		for _, id := range f.ids {
 			if id == m.o.Identity.NodeID {
 				continue
 			}
-			if err := m.askOne(ctx, f, id, conns); err != nil {
+			if err := m.pollOne(ctx, f, id, conns); err != nil {
 				if c := conns[id]; c != nil {
 					c.Close()
 					delete(conns, id)
 				}
-				if told[id] != err.Error() && ctx.Err() == nil {
-					told[id] = err.Error()
+				if logged[id] != err.Error() && ctx.Err() == nil {
+					logged[id] = err.Error()
 					m.o.Logger.Debug("voter unreachable", "voter", id, "address", m.o.Addresses[id], "cause", err)
 				}
 			}
@@ -326,7 +326,7 @@ func (m *Mesh) ask(ctx context.Context, f *Formation) {
 	}
 }
 
-func (m *Mesh) askOne(ctx context.Context, f *Formation, id int32, conns map[int32]*wire.Conn) error {
+func (m *Mesh) pollOne(ctx context.Context, f *Formation, id int32, conns map[int32]*wire.Conn) error {
 	if conns[id] == nil {
 		c, err := m.dial(ctx, m.o.Addresses[id])
 		if err != nil {
@@ -336,11 +336,11 @@ func (m *Mesh) askOne(ctx context.Context, f *Formation, id int32, conns map[int
 	}
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
-	answer, err := conns[id].Request(limited, m.request(nil))
+	response, err := conns[id].Request(limited, m.request(nil))
 	if err != nil {
 		return err
 	}
-	resp := answer.(*wire.QuorumPeerResponse)
+	resp := response.(*wire.QuorumPeerResponse)
 	from := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID || from.NodeID != id {
 		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(), "cluster", m.o.Identity.ClusterID)
@@ -348,18 +348,18 @@ func (m *Mesh) askOne(ctx context.Context, f *Formation, id int32, conns map[int
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.hear(from, Statement{Voters: resp.Voters, Formed: resp.Formed, Self: resp.Self})
+	m.observe(from, Statement{Voters: resp.Voters, Formed: resp.Formed, Self: resp.Self})
 	return nil
 }
 
 // observe passes a peer's statement to the formation in progress, if any. The caller holds mu.
-func (m *Mesh) hear(from Identity, st Statement) {
+func (m *Mesh) observe(from Identity, st Statement) {
 	if m.formation == nil {
 		return
 	}
 	m.formation.Heard(from, st)
 	select {
-	case m.heard <- struct{}{}:
+	case m.observed <- struct{}{}:
 	default:
 	}
 }

@@ -23,7 +23,7 @@ func former(self Voter, ids ...int32) *Formation {
 }
 
 // deliver passes one Formation's current statement to another.
-func tell(to, from *Formation) {
+func deliver(to, from *Formation) {
 	self := from.self()
 	to.Heard(identityOf(self), from.Statement())
 }
@@ -32,25 +32,25 @@ func tell(to, from *Formation) {
 func TestFormationWaitsForAllStatements(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
-	tell(f[1], f[2])
+	deliver(f[1], f[2])
 	if f[1].agreed() != nil {
 		t.Error("two of three are enough")
 	}
-	tell(f[1], f[3])
+	deliver(f[1], f[3])
 	if f[1].agreed() != nil {
 		t.Error("nobody has stated the whole set yet")
 	}
 	for _, from := range []int32{1, 3} {
-		tell(f[2], f[from])
+		deliver(f[2], f[from])
 	}
-	tell(f[1], f[2])
+	deliver(f[1], f[2])
 	if f[1].agreed() != nil {
 		t.Error("voter 3 has not stated the whole set yet")
 	}
 	for _, from := range []int32{1, 2} {
-		tell(f[3], f[from])
+		deliver(f[3], f[from])
 	}
-	tell(f[1], f[3])
+	deliver(f[1], f[3])
 	if got := members(f[1].agreed()); got != members(testVoters(1, 2, 3)) {
 		t.Errorf("agreed on %s", got)
 	}
@@ -61,7 +61,7 @@ func TestFormationAdoptsPersistedSet(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	f[1].result, f[1].written = testVoters(1, 2, 3), true
-	tell(f[2], f[1])
+	deliver(f[2], f[1])
 	if got := members(f[2].agreed()); got != members(testVoters(1, 2, 3)) {
 		t.Errorf("agreed on %q", got)
 	}
@@ -75,13 +75,13 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 	for a := range f {
 		for b := range f {
 			if a != b {
-				tell(f[a], f[b])
+				deliver(f[a], f[b])
 			}
 		}
 	}
 	for b := range f {
 		if b != 1 {
-			tell(f[1], f[b])
+			deliver(f[1], f[b])
 		}
 	}
 	f[1].result = f[1].agreed()
@@ -96,7 +96,7 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 		for a := range f {
 			for b := range f {
 				if a != b {
-					tell(f[a], f[b])
+					deliver(f[a], f[b])
 				}
 			}
 		}
@@ -105,16 +105,16 @@ func TestFormationNeverAgreesOnTwoSets(t *testing.T) {
 		t.Errorf("voter 2 agrees on %q, voter 3 on %q, voter 1 has %q", members(f[2].agreed()), members(f[3].agreed()), members(f[1].result))
 	}
 	// A delayed statement from the old directory is ignored.
-	tell(f[2], late)
+	deliver(f[2], late)
 	if got := f[2].voters[3].voter.VoterDirectoryID; got != emptied.VoterDirectoryID {
 		t.Errorf("voter 2 believes in directory %s of voter 3 again", got)
 	}
 	// Once voter 1 has persisted its set, the new directory is rejected.
 	f[1].written = true
-	tell(f[3], f[1])
-	var refused *EmptiedDiskError
-	if !errors.As(f[3].refused, &refused) || refused.Voter != 1 {
-		t.Errorf("the emptied disk: %v", f[3].refused)
+	deliver(f[3], f[1])
+	var rejected *EmptiedDiskError
+	if !errors.As(f[3].rejected, &rejected) || rejected.Voter != 1 {
+		t.Errorf("the emptied disk: %v", f[3].rejected)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestFormationIgnoresUnlistedNodes(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	stranger := former(testVoter(4), 4)
-	tell(f[1], stranger)
+	deliver(f[1], stranger)
 	f[1].Heard(identityOf(testVoter(2)), Statement{Self: encodeVoters(testVoters(3))})
 	f[1].Heard(identityOf(testVoter(2)), Statement{Self: []byte{1, 2, 3}})
 	if len(f[1].voters) != 0 {
@@ -169,8 +169,8 @@ func TestFormationIgnoresEmptyVoterSet(t *testing.T) {
 		f := formers(1, 2)[1]
 		two := testVoter(2)
 		f.Heard(identityOf(two), Statement{Voters: stated, Formed: true, Self: encodeVoters([]Voter{two})})
-		if f.refused != nil || f.agreed() != nil {
-			t.Errorf("stated %x: refused %v, agreed on %q", stated, f.refused, members(f.agreed()))
+		if f.rejected != nil || f.agreed() != nil {
+			t.Errorf("stated %x: refused %v, agreed on %q", stated, f.rejected, members(f.agreed()))
 		}
 	}
 }
@@ -180,8 +180,8 @@ func TestFormationRequiresAllVoters(t *testing.T) {
 	t.Parallel()
 	f := formers(1, 2, 3)
 	for range 3 {
-		tell(f[1], f[2])
-		tell(f[2], f[1])
+		deliver(f[1], f[2])
+		deliver(f[2], f[1])
 	}
 	if f[1].agreed() != nil || f[2].agreed() != nil || f[1].candidate() != nil {
 		t.Errorf("two of three agree on %q and %q, and state %x", members(f[1].agreed()), members(f[2].agreed()), f[1].candidate())

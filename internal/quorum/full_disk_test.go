@@ -11,9 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/vfs"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 // On a full disk, the active controller blocks and then completes the request exactly once when space is freed. Close
@@ -33,7 +34,7 @@ func TestHostWaitsForDiskSpace(t *testing.T) {
 		select {
 		case err := <-answered:
 			t.Fatalf("answered on a full disk: %v", err)
-		case <-time.After(3 * roomInterval):
+		case <-time.After(3 * diskFullRetryInterval):
 		}
 		return h, disk, answered
 	}
@@ -63,7 +64,7 @@ func TestHostOnAFullDiskEndsRequestsInTime(t *testing.T) {
 	h := startHost(t, disk, Config{}, func(o *Options) { o.NeedRoom = func() { needed <- struct{}{} } })
 	disk.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Count: -1})
 	for _, key := range []string{"first", "second"} {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*roomInterval)
+		ctx, cancel := context.WithTimeout(t.Context(), 3*diskFullRetryInterval)
 		_, err := setConfigWithin(ctx, h, key, "1")
 		cancel()
 		var full *NoRoomError
@@ -94,7 +95,7 @@ func TestMessagesDoNotPileUpOnAFullDisk(t *testing.T) {
 	formatHost(t, disk)
 	h := startHost(t, disk, Config{})
 	disk.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Count: -1})
-	ctx, cancel := context.WithTimeout(t.Context(), 3*roomInterval)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*diskFullRetryInterval)
 	defer cancel()
 	if _, err := setConfigWithin(ctx, h, "a", "1"); err == nil {
 		t.Fatal("answered on a full disk")
@@ -139,7 +140,7 @@ func TestFollowerWaitsForDiskSpace(t *testing.T) {
 	select {
 	case <-h.Done():
 		t.Fatalf("it has ended: %v", h.Err())
-	case <-time.After(3 * roomInterval):
+	case <-time.After(3 * diskFullRetryInterval):
 	}
 	disk.Clear()
 	if err := h.waitFor(ctx, func(s *Status) bool { return s.HighWatermark == 1 }); err != nil {

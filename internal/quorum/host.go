@@ -18,10 +18,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/vfs"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // Config is the part of the node's settings that concerns the quorum. Zero fields take Kafka's defaults.
@@ -233,7 +234,7 @@ func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now tim
 	select {
 	case h.queue <- r:
 	case <-ctx.Done():
-		return nil, h.gaveUp(ctx)
+		return nil, h.contextError(ctx)
 	case <-h.done:
 		return nil, ErrNotController
 	}
@@ -241,7 +242,7 @@ func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now tim
 	case <-r.done:
 		return r.reply, r.err
 	case <-ctx.Done():
-		return nil, h.gaveUp(ctx)
+		return nil, h.contextError(ctx)
 	case <-h.done:
 		select {
 		case <-r.done:
@@ -253,7 +254,7 @@ func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now tim
 }
 
 // contextError returns ctx's error, wrapped in a DiskFullError if the disk is full.
-func (h *Host) gaveUp(ctx context.Context) error {
+func (h *Host) contextError(ctx context.Context) error {
 	if h.core.full.Load() {
 		return &NoRoomError{Dir: h.core.o.Dir, Err: ctx.Err()}
 	}
@@ -314,7 +315,7 @@ func (h *Host) run() error {
 	defer timer.Stop()
 	for {
 		timer.Reset(max(0, h.core.Deadline().Sub(h.core.o.Now())))
-		var asked []*Request
+		var requests []*Request
 		select {
 		case <-h.stop:
 			return nil
@@ -323,8 +324,8 @@ func (h *Host) run() error {
 				return err
 			}
 		case r := <-h.queue:
-			asked = h.collect(r)
-		case f := <-h.core.keeper.finished:
+			requests = h.collect(r)
+		case f := <-h.core.snapshotter.finished:
 			if err := h.core.snapshotFinished(f); err != nil {
 				return err
 			}
@@ -332,11 +333,11 @@ func (h *Host) run() error {
 			// Handle queued requests before timers, so that a broker with a queued heartbeat is not fenced.
 			select {
 			case r := <-h.queue:
-				asked = h.collect(r)
+				requests = h.collect(r)
 			default:
 			}
 		}
-		if err := h.core.Turn(asked); err != nil {
+		if err := h.core.Turn(requests); err != nil {
 			return err
 		}
 	}
@@ -344,20 +345,20 @@ func (h *Host) run() error {
 
 // collect batches first with the requests already queued, up to groupLimit.
 func (h *Host) collect(first *request) []*Request {
-	var asked []*Request
+	var requests []*Request
 	for r := first; ; {
 		if err := r.ctx.Err(); err != nil {
 			r.Done(nil, err) // the caller already saw a failure, so do not apply it
 		} else {
-			asked = append(asked, &r.Request)
+			requests = append(requests, &r.Request)
 		}
-		if len(asked) == groupLimit {
-			return asked
+		if len(requests) == groupLimit {
+			return requests
 		}
 		select {
 		case r = <-h.queue:
 		default:
-			return asked
+			return requests
 		}
 	}
 }

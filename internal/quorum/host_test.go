@@ -13,11 +13,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"go.uber.org/goleak"
+
 	"github.com/stelelog/stele/internal/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	"go.uber.org/goleak"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -276,7 +277,7 @@ func TestM007_retention(t *testing.T) {
 	snapshots := h.Status().snapshots
 	image := h.Committed()
 	swept := make(chan error, 1)
-	if err := h.post(func() error { swept <- h.core.keeper.sweep(time.Now().Add(2 * time.Minute)); return nil }); err != nil {
+	if err := h.post(func() error { swept <- h.core.snapshotter.sweep(time.Now().Add(2 * time.Minute)); return nil }); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-swept; err != nil {
@@ -383,7 +384,7 @@ func TestM008_snapshot_ahead_of_the_log(t *testing.T) {
 	}
 	entry := func(index uint64) mappingEntry { return mappingEntry{index, 1} }
 	saveEntries(t, s, 1, entry(2), entry(3), entry(4))
-	at, err := s.place(s.runs.nextOffs)
+	at, err := s.positionAt(s.runs.nextOffs)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -90,7 +90,7 @@ func (e *ForeignVoterError) Error() string {
 
 // admit checks the identity a peer showed in its handshake against the voters known here.
 func admit(clusterID string, voters []Voter, peer Identity) error {
-	refused := &ForeignVoterError{Peer: peer, ClusterID: clusterID}
+	rejected := &ForeignVoterError{Peer: peer, ClusterID: clusterID}
 	for _, v := range voters {
 		if v.VoterID != peer.NodeID {
 			continue
@@ -98,7 +98,7 @@ func admit(clusterID string, voters []Voter, peer Identity) error {
 		if (v.VoterDirectoryID == peer.DirectoryID || mutantWipedVotes) && peer.ClusterID == clusterID {
 			return nil
 		}
-		refused.Registered, refused.Known = v.VoterDirectoryID, true
+		rejected.Registered, rejected.Known = v.VoterDirectoryID, true
 	}
-	return refused
+	return rejected
 }

@@ -52,7 +52,7 @@ const snapshotRetry = time.Second
 
 // dirCheckInterval is how often a voter checks that its directory exists. Writes to open files still succeed after the
 // directory is removed, but are lost when the process exits.
-const lookInterval = 5 * time.Second
+const dirCheckInterval = 5 * time.Second
 
 // DirectoryGoneError means that the metadata directory was unmounted or deleted.
 type DirectoryGoneError struct{ Dir string }
@@ -62,31 +62,31 @@ func (e *DirectoryGoneError) Error() string {
 }
 
 // snapshotter creates snapshots and deletes old ones. It runs on the Core's goroutine, except for writing the file.
-type keeper struct {
+type snapshotter struct {
 	fs    vfs.FS
 	dir   string
 	store *storage
 	rules SnapshotRules
 	log   *slog.Logger
 	// background runs a snapshot write.
-	beside func(work func())
+	background func(work func())
 
 	list []SnapshotID // existing snapshots, oldest first
 	// head holds the control records after the latest snapshot's header. They are carried forward so that Kafka can
 	// still read a dynamic quorum's log.
-	head    []metadata.ControlRecord
-	bytes   int64     // appended since the last snapshot
-	since   time.Time // time of the last snapshot or of startup
-	running bool
-	retry   time.Time // earliest next attempt after a failure
-	looked  time.Time // last directory check
+	head         []metadata.ControlRecord
+	bytes        int64     // appended since the last snapshot
+	since        time.Time // time of the last snapshot or of startup
+	running      bool
+	retry        time.Time // earliest next attempt after a failure
+	lastDirCheck time.Time // last directory check
 	// finished delivers the result of a background write.
 	finished chan snapshotOutcome
 	retired  []retiredSnapshot
 }
 
 type snapshotOutcome struct {
-	place      position
+	pos        position
 	membership *pb.ConfState
 	voters     []Voter
 	started    time.Time
@@ -98,14 +98,14 @@ type retiredSnapshot struct {
 	due  time.Time
 }
 
-func newKeeper(fsys vfs.FS, dir string, store *storage, rules SnapshotRules, now time.Time, beside func(work func()), logger *slog.Logger) (*keeper, error) {
-	k := &keeper{fs: fsys, dir: dir, store: store, rules: rules, beside: beside, log: logger, since: now, finished: make(chan snapshotOutcome, 1)}
+func newSnapshotter(fsys vfs.FS, dir string, store *storage, rules SnapshotRules, now time.Time, background func(work func()), logger *slog.Logger) (*snapshotter, error) {
+	k := &snapshotter{fs: fsys, dir: dir, store: store, rules: rules, background: background, log: logger, since: now, finished: make(chan snapshotOutcome, 1)}
 	return k, k.reload(now)
 }
 
 // reload lists the snapshots on disk and removes those below the log start offset, as is needed after installing a
 // leader's snapshot.
-func (k *keeper) reload(now time.Time) error {
+func (k *snapshotter) reload(now time.Time) error {
 	found, err := listSnapshots(k.fs, k.dir)
 	if err != nil {
 		return err
@@ -147,7 +147,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 }
 
 // headFor returns head with the voter set replaced.
-func (k *keeper) headFor(voters []Voter) []metadata.ControlRecord {
+func (k *snapshotter) headFor(voters []Voter) []metadata.ControlRecord {
 	head := slices.Clone(k.head)
 	for i, rec := range head {
 		if rec.ControlType() == metadata.ControlVoters {
@@ -158,7 +158,7 @@ func (k *keeper) headFor(voters []Voter) []metadata.ControlRecord {
 }
 
 // remove renames a snapshot for delayed deletion, since it may still have readers.
-func (k *keeper) remove(id SnapshotID, now time.Time) error {
+func (k *snapshotter) remove(id SnapshotID, now time.Time) error {
 	name := filepath.Join(k.dir, id.String()+deletedSuffix)
 	if err := k.fs.Rename(filepath.Join(k.dir, id.file()), name); err != nil {
 		return err
@@ -168,10 +168,10 @@ func (k *keeper) remove(id SnapshotID, now time.Time) error {
 }
 
 // grew counts bytes of the log that the newest snapshot does not hold.
-func (k *keeper) grew(n int) { k.bytes += int64(n) }
+func (k *snapshotter) grew(n int) { k.bytes += int64(n) }
 
 // due reports whether a snapshot is needed because of size, age or a voter change.
-func (k *keeper) due(now time.Time) bool {
+func (k *snapshotter) due(now time.Time) bool {
 	if k.running || now.Before(k.retry) {
 		return false
 	}
@@ -185,17 +185,17 @@ func (k *keeper) due(now time.Time) bool {
 }
 
 // begin writes img, which ends at pos, in the background. The result is sent to finished.
-func (k *keeper) begin(img *metadata.Image, place position, membership *pb.ConfState, voters []Voter, now time.Time) {
+func (k *snapshotter) begin(img *metadata.Image, pos position, membership *pb.ConfState, voters []Voter, now time.Time) {
 	k.running, k.bytes, k.since = true, 0, now
-	outcome := snapshotOutcome{place: place, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now}
+	outcome := snapshotOutcome{pos: pos, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now}
 	head := k.headFor(voters)
-	k.beside(func() {
+	k.background(func() {
 		values, err := img.Encoded()
 		if mutantSnapshotMisses && len(values) > 5 {
 			values = values[:len(values)-1]
 		}
 		if err == nil {
-			err = writeSnapshot(k.fs, k.dir, place.snapshotID(), place.Timestamp, slices.Values(values), head...)
+			err = writeSnapshot(k.fs, k.dir, pos.snapshotID(), pos.Timestamp, slices.Values(values), head...)
 		}
 		outcome.err = err
 		k.finished <- outcome
@@ -203,7 +203,7 @@ func (k *keeper) begin(img *metadata.Image, place position, membership *pb.ConfS
 }
 
 // wait waits for a running snapshot write and discards its result.
-func (k *keeper) wait() {
+func (k *snapshotter) wait() {
 	if k.running {
 		<-k.finished
 		k.running = false
@@ -212,7 +212,7 @@ func (k *keeper) wait() {
 
 // retain deletes the oldest snapshots, and the log up to the next one, while the size or age limit is exceeded. The
 // latest snapshot is always kept.
-func (k *keeper) retain(now time.Time) error {
+func (k *snapshotter) retain(now time.Time) error {
 	for len(k.list) >= 2 {
 		large, err := k.tooLarge()
 		if err != nil {
@@ -232,7 +232,7 @@ func (k *keeper) retain(now time.Time) error {
 	return nil
 }
 
-func (k *keeper) tooLarge() (bool, error) {
+func (k *snapshotter) tooLarge() (bool, error) {
 	if k.rules.RetentionBytes < 0 {
 		return false, nil
 	}
@@ -247,18 +247,18 @@ func (k *keeper) tooLarge() (bool, error) {
 	return total > k.rules.RetentionBytes, nil
 }
 
-func (k *keeper) tooOld(id SnapshotID, now time.Time) (bool, error) {
+func (k *snapshotter) tooOld(id SnapshotID, now time.Time) (bool, error) {
 	if k.rules.Retention < 0 {
 		return false, nil
 	}
-	place, err := k.store.place(id.EndOffset)
-	return err == nil && now.UnixMilli()-place.Timestamp > k.rules.Retention.Milliseconds(), err
+	pos, err := k.store.positionAt(id.EndOffset)
+	return err == nil && now.UnixMilli()-pos.Timestamp > k.rules.Retention.Milliseconds(), err
 }
 
 // retire advances the log start offset to the second snapshot and removes the first.
-func (k *keeper) retire(now time.Time) error {
+func (k *snapshotter) retire(now time.Time) error {
 	oldest, next := k.list[0], k.list[1]
-	base, err := k.store.place(next.EndOffset)
+	base, err := k.store.positionAt(next.EndOffset)
 	if err != nil {
 		return err
 	}
@@ -275,7 +275,7 @@ func (k *keeper) retire(now time.Time) error {
 }
 
 // sweep deletes the snapshots and segments whose deletion delay has passed.
-func (k *keeper) sweep(now time.Time) error {
+func (k *snapshotter) sweep(now time.Time) error {
 	k.store.log.DeleteDue(now)
 	for len(k.retired) > 0 && !now.Before(k.retired[0].due) {
 		if err := k.fs.Remove(k.retired[0].name); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -287,11 +287,11 @@ func (k *keeper) sweep(now time.Time) error {
 }
 
 // checkDir periodically verifies that the directory exists.
-func (k *keeper) look(now time.Time) error {
-	if now.Sub(k.looked) < lookInterval {
+func (k *snapshotter) checkDir(now time.Time) error {
+	if now.Sub(k.lastDirCheck) < dirCheckInterval {
 		return nil
 	}
-	k.looked = now
+	k.lastDirCheck = now
 	if _, err := k.fs.Stat(k.dir); errors.Is(err, fs.ErrNotExist) {
 		return &DirectoryGoneError{k.dir}
 	}
@@ -299,52 +299,52 @@ func (k *keeper) look(now time.Time) error {
 }
 
 // maintain runs the directory check and delayed deletions, and starts a snapshot if one is due.
-func (c *Core) keep(now time.Time) error {
-	if err := errors.Join(c.keeper.look(now), c.keeper.sweep(now)); err != nil {
+func (c *Core) maintain(now time.Time) error {
+	if err := errors.Join(c.snapshotter.checkDir(now), c.snapshotter.sweep(now)); err != nil {
 		return err
 	}
 	img := c.machine.controller.Image()
 	// The controller's image matches the applied log only when no proposal is in flight.
 	quiet := c.machine.replayed == c.node.applied.EndOffset && !img.InTransaction()
-	if quiet && c.keeper.due(now) && c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
-		c.keeper.begin(img, c.node.applied, c.node.membership, c.node.voters, now)
+	if quiet && c.snapshotter.due(now) && c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
+		c.snapshotter.begin(img, c.node.applied, c.node.membership, c.node.voters, now)
 	}
 	return nil
 }
 
 // snapshotFinished records a completed snapshot and applies retention.
 func (c *Core) snapshotFinished(s snapshotOutcome) error {
-	c.keeper.running = false
+	c.snapshotter.running = false
 	if s.err != nil {
-		c.keeper.retry = c.o.Now().Add(snapshotRetry)
+		c.snapshotter.retry = c.o.Now().Add(snapshotRetry)
 		// Not fatal, because the log is intact. The next append or checkDir detects a failed disk, and a full one may
 		// have space by the next attempt.
-		c.log.Error("metadata snapshot failed", "endOffset", s.place.EndOffset, "epoch", s.place.Term, "error", s.err)
+		c.log.Error("metadata snapshot failed", "endOffset", s.pos.EndOffset, "epoch", s.pos.Term, "error", s.err)
 		return nil
 	}
-	if newest := c.node.store.state.snapshot; s.place == newest {
+	if newest := c.node.store.state.snapshot; s.pos == newest {
 		return nil
-	} else if s.place.EndOffset <= newest.EndOffset {
+	} else if s.pos.EndOffset <= newest.EndOffset {
 		// A newer snapshot from the leader was installed during the write.
-		return c.keeper.remove(s.place.snapshotID(), c.o.Now())
+		return c.snapshotter.remove(s.pos.snapshotID(), c.o.Now())
 	}
-	if err := c.node.store.snapshotTaken(s.place, s.membership, s.voters); err != nil {
+	if err := c.node.store.snapshotTaken(s.pos, s.membership, s.voters); err != nil {
 		return err
 	}
 	now := c.o.Now()
-	c.keeper.list = append(slices.Clone(c.keeper.list), s.place.snapshotID())
-	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.place.EndOffset, "epoch", s.place.Term, "took", now.Sub(s.started))
-	if err := c.keeper.retain(now); err != nil {
+	c.snapshotter.list = append(slices.Clone(c.snapshotter.list), s.pos.snapshotID())
+	c.log.Info("metadata snapshot", "topic", kafka.MetadataTopic, "partition", 0, "endOffset", s.pos.EndOffset, "epoch", s.pos.Term, "took", now.Sub(s.started))
+	if err := c.snapshotter.retain(now); err != nil {
 		return err
 	}
-	c.board.update(func(st *Status) { st.snapshots = c.keeper.list })
+	c.board.update(func(st *Status) { st.snapshots = c.snapshotter.list })
 	return nil
 }
 
 // SnapshotWritten processes the result of a snapshot write run by Options.Background, if one has finished.
 func (c *Core) SnapshotWritten() error {
 	select {
-	case s := <-c.keeper.finished:
+	case s := <-c.snapshotter.finished:
 		return c.snapshotFinished(s)
 	default:
 		return nil

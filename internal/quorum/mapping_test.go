@@ -127,7 +127,7 @@ type mappingModel struct {
 
 func (m *mappingModel) last() uint64 { return uint64(len(m.entries)) + 1 }
 
-func (m *mappingModel) place(index uint64) position {
+func (m *mappingModel) pos(index uint64) position {
 	if index == 1 {
 		return position{Index: 1}
 	}
@@ -139,7 +139,7 @@ func (m *mappingModel) replace(t *rapid.T, entries []*pb.Entry) {
 	keep := entries[0].GetIndex() - 2
 	m.entries, m.ends = append([]*pb.Entry(nil), m.entries[:keep]...), append([]position(nil), m.ends[:keep]...)
 	for _, e := range entries {
-		p := m.place(m.last())
+		p := m.pos(m.last())
 		p.Index, p.Term = e.GetIndex(), e.GetTerm()
 		p.EndOffset++
 		if e.GetType() == pb.EntryNormal && len(e.GetData()) > 0 {
@@ -165,8 +165,8 @@ func (m *mappingModel) check(t *rapid.T, s *storage) {
 		t.Fatalf("storage holds indexes %d to %d, want %d to %d", first, last, m.base.Index+1, m.last())
 	}
 	for i := m.base.Index; i <= last; i++ {
-		if term, err := s.Term(i); err != nil || term != m.place(i).Term {
-			t.Fatalf("term of %d is %d (%v), want %d", i, term, err, m.place(i).Term)
+		if term, err := s.Term(i); err != nil || term != m.pos(i).Term {
+			t.Fatalf("term of %d is %d (%v), want %d", i, term, err, m.pos(i).Term)
 		}
 	}
 	for _, drop := range []bool{false, true} {
@@ -191,8 +191,8 @@ func (m *mappingModel) check(t *rapid.T, s *storage) {
 			}
 		}
 	}
-	if end := s.endOffset(); end != m.place(m.last()).EndOffset {
-		t.Fatalf("log ends at %d, want %d", end, m.place(m.last()).EndOffset)
+	if end := s.endOffset(); end != m.pos(m.last()).EndOffset {
+		t.Fatalf("log ends at %d, want %d", end, m.pos(m.last()).EndOffset)
 	}
 }
 
@@ -316,7 +316,7 @@ func TestRaftMappingProperty(t *testing.T) {
 				if m.commit <= m.snapshot.Index {
 					t.Skip("nothing new is committed")
 				}
-				at := m.place(rapid.Uint64Range(m.snapshot.Index+1, m.commit).Draw(t, "at"))
+				at := m.pos(rapid.Uint64Range(m.snapshot.Index+1, m.commit).Draw(t, "at"))
 				// A restart may lose the commit index, which raft would have restored by now.
 				s.state.commit = m.commit
 				membership := &pb.ConfState{Voters: []uint64{rapid.Uint64().Draw(t, "member")}}
@@ -340,9 +340,9 @@ func TestRaftMappingProperty(t *testing.T) {
 				if m.base.Index == m.snapshot.Index {
 					t.Skip("starts at the snapshot")
 				}
-				at, err := s.place(m.place(rapid.Uint64Range(m.base.Index+1, m.snapshot.Index).Draw(t, "at")).EndOffset)
-				if err != nil || at != m.place(at.Index) {
-					t.Fatalf("place is %+v (%v), want %+v", at, err, m.place(at.Index))
+				at, err := s.positionAt(m.pos(rapid.Uint64Range(m.base.Index+1, m.snapshot.Index).Draw(t, "at")).EndOffset)
+				if err != nil || at != m.pos(at.Index) {
+					t.Fatalf("place is %+v (%v), want %+v", at, err, m.pos(at.Index))
 				}
 				if done := attempt(t, func() error { return s.startAt(at) }); done || s.state.base == at {
 					m.base = at

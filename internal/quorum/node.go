@@ -36,8 +36,8 @@ type node struct {
 type committed struct {
 	Entry *pb.Entry
 	// Batch is the entry as stored in the log.
-	Batch []byte
-	Place position // position after the entry
+	Batch    []byte
+	Position position // position after the entry
 }
 
 // nodeConfig holds raft's settings, in ticks and bytes.
@@ -128,26 +128,26 @@ func (e *staleProposalError) Error() string {
 }
 
 // readyHandlers holds the callbacks of drain.
-type follower struct {
+type readyHandlers struct {
 	// send is called with outgoing messages, after the state they depend on is durable.
 	send func([]*pb.Message)
 	// restored is called after a leader's snapshot has replaced the local state.
 	restored func(position) error
 	// stateChanged is called when the term, leader or role may have changed, before entries are applied.
-	moved func()
+	stateChanged func()
 	// applied is called for each committed entry, in order.
 	applied func(committed) error
 	// confirmed is called when a readIndex request completes. It may be nil if readIndex is unused.
-	confirmed func(asked uint64)
+	confirmed func(seq uint64)
 }
 
 // drain processes every raft Ready: it persists hard state and entries, then sends messages, then applies committed
 // entries. Any error is fatal to the voter.
-func (n *node) drain(f follower) error {
+func (n *node) drain(f readyHandlers) error {
 	return guard(func() error { return n.drainAll(f) })
 }
 
-func (n *node) drainAll(f follower) error {
+func (n *node) drainAll(f readyHandlers) error {
 	for n.raft.HasReady() {
 		rd := n.raft.Ready()
 		if !raft.IsEmptySnap(rd.Snapshot) {
@@ -170,7 +170,7 @@ func (n *node) drainAll(f follower) error {
 		if len(rd.Messages) > 0 {
 			f.send(rd.Messages)
 		}
-		f.moved()
+		f.stateChanged()
 		if err := n.apply(rd.CommittedEntries, f.applied); err != nil {
 			return err
 		}
@@ -191,7 +191,7 @@ func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 		if err != nil {
 			return err
 		}
-		n.applied = follow(n.applied, batch, e.GetTerm())
+		n.applied = positionAfter(n.applied, batch, e.GetTerm())
 		n.applied.Index = e.GetIndex()
 		if end, ok := n.store.runs.offset(e.GetIndex() + 1); !ok || end != n.applied.EndOffset {
 			return fmt.Errorf("index %d ends at offset %d, but at %d in the log", e.GetIndex(), n.applied.EndOffset, end)
@@ -199,7 +199,7 @@ func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 		if err := n.applyMembership(e); err != nil {
 			return err
 		}
-		if err := apply(committed{Entry: e, Batch: batch, Place: n.applied}); err != nil {
+		if err := apply(committed{Entry: e, Batch: batch, Position: n.applied}); err != nil {
 			return err
 		}
 	}
@@ -224,15 +224,15 @@ func (n *node) applyMembership(e *pb.Entry) error {
 }
 
 // install replaces the local state with a leader's snapshot.
-func (n *node) install(snapshot *pb.Snapshot, hard *pb.HardState, f follower) error {
-	place, voters, err := n.store.install(snapshot, hard)
+func (n *node) install(snapshot *pb.Snapshot, hard *pb.HardState, f readyHandlers) error {
+	pos, voters, err := n.store.install(snapshot, hard)
 	if err != nil {
 		return err
 	}
-	n.applied, n.voters = place, voters
+	n.applied, n.voters = pos, voters
 	n.membership = proto.Clone(snapshot.GetMetadata().GetConfState()).(*pb.ConfState)
-	f.moved()
-	return f.restored(place)
+	f.stateChanged()
+	return f.restored(pos)
 }
 
 // tick advances raft's logical clock.
@@ -254,9 +254,9 @@ func (n *node) proposeChange(c *pb.ConfChangeV2) error {
 
 // readIndex requests a majority's confirmation of leadership, which also confirms earlier requests. Raft retries with
 // each heartbeat until it succeeds or steps down.
-func (n *node) askLeading(asked uint64) error {
+func (n *node) readIndex(seq uint64) error {
 	return guard(func() error {
-		n.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, asked))
+		n.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, seq))
 		return nil
 	})
 }

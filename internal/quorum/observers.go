@@ -77,7 +77,7 @@ type verdict struct {
 }
 
 // validate checks a fetcher's offset and epoch against the log.
-func (s logShape) judge(at fetchPoint) verdict {
+func (s logShape) validate(at fetchPoint) verdict {
 	if n := len(s.snapshots); n > 0 {
 		oldest, newest := s.snapshots[0], s.snapshots[n-1]
 		switch {
@@ -115,13 +115,13 @@ func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener 
 		resp.ErrorCode = o.code(ErrInconsistentClusterID)
 		return resp
 	}
-	if len(req.Topics) != 1 || len(req.Topics[0].Partitions) != 1 || !ours(req.Version, &req.Topics[0]) {
+	if len(req.Topics) != 1 || len(req.Topics[0].Partitions) != 1 || !isMetadataPartition(req.Version, &req.Topics[0]) {
 		resp.ErrorCode = o.code(ErrInvalidRequest)
 		return resp
 	}
-	answer := kmsg.NewFetchResponseTopicPartition()
-	status := o.waitAndRead(ctx, req, &answer)
-	o.leader(status, &answer.CurrentLeader.LeaderID, &answer.CurrentLeader.LeaderEpoch)
+	response := kmsg.NewFetchResponseTopicPartition()
+	status := o.waitAndRead(ctx, req, &response)
+	o.leader(status, &response.CurrentLeader.LeaderID, &response.CurrentLeader.LeaderEpoch)
 	if e, ok := o.leaderEndpoint(status, listener); ok && req.Version >= 17 {
 		b := kmsg.NewFetchResponseBroker()
 		b.NodeID, b.Host, b.Port = status.LeaderID, e.Host, int32(e.Port)
@@ -129,13 +129,13 @@ func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener 
 	}
 	topic := kmsg.NewFetchResponseTopic()
 	topic.Topic, topic.TopicID = req.Topics[0].Topic, req.Topics[0].TopicID
-	topic.Partitions = append(topic.Partitions, answer)
+	topic.Partitions = append(topic.Partitions, response)
 	resp.Topics = append(resp.Topics, topic)
 	return resp
 }
 
 // isMetadataPartition reports whether t names the metadata log: by name up to version 12, by ID from version 13.
-func ours(version int16, t *kmsg.FetchRequestTopic) bool {
+func isMetadataPartition(version int16, t *kmsg.FetchRequestTopic) bool {
 	if version >= 13 {
 		return t.TopicID == TopicID && t.Partitions[0].Partition == 0
 	}
@@ -143,14 +143,14 @@ func ours(version int16, t *kmsg.FetchRequestTopic) bool {
 }
 
 // waitAndRead fills the partition's response and returns the status that it is based on.
-func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, answer *kmsg.FetchResponseTopicPartition) *Status {
+func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, response *kmsg.FetchResponseTopicPartition) *Status {
 	part := &req.Topics[0].Partitions[0]
 	at := fetchPoint{Offset: part.FetchOffset, Epoch: part.LastFetchedEpoch}
 	view := o.log.View()
-	answer.HighWatermark, answer.LastStableOffset, answer.LogStartOffset = -1, -1, view.LogStartOffset
+	response.HighWatermark, response.LastStableOffset, response.LogStartOffset = -1, -1, view.LogStartOffset
 	view.Release()
 	if req.MaxWaitMillis < 0 || at.Offset < 0 || at.Epoch < 0 || at.Epoch > part.CurrentLeaderEpoch {
-		answer.ErrorCode = o.code(ErrInvalidRequest)
+		response.ErrorCode = o.code(ErrInvalidRequest)
 		return o.board.get()
 	}
 	timeout := time.NewTimer(time.Duration(req.MaxWaitMillis) * time.Millisecond)
@@ -163,15 +163,15 @@ func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, ans
 			err = ErrNotLeaderOrFollower // the epoch ended during the wait
 		}
 		if err != nil {
-			answer.ErrorCode = o.code(err)
+			response.ErrorCode = o.code(err)
 			return status
 		}
 		if !waited {
 			o.note(req, at.Offset, status)
 		}
-		done, err := o.read(req, at, status, answer)
+		done, err := o.read(req, at, status, response)
 		if err != nil {
-			answer.ErrorCode = o.code(err)
+			response.ErrorCode = o.code(err)
 			return status
 		}
 		if done || req.MaxWaitMillis == 0 || status.HighWatermark > part.HighWatermark {
@@ -188,22 +188,22 @@ func (o *observers) waitAndRead(ctx context.Context, req *kmsg.FetchRequest, ans
 }
 
 // read fills the response without waiting and reports whether the fetch can complete.
-func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, answer *kmsg.FetchResponseTopicPartition) (done bool, err error) {
+func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, response *kmsg.FetchResponseTopicPartition) (done bool, err error) {
 	view := o.log.View()
 	defer view.Release()
 	end := max(status.HighWatermark, view.LogStartOffset)
-	answer.HighWatermark, answer.LogStartOffset = status.HighWatermark, view.LogStartOffset
-	answer.LastStableOffset = status.HighWatermark
+	response.HighWatermark, response.LogStartOffset = status.HighWatermark, view.LogStartOffset
+	response.LastStableOffset = status.HighWatermark
 	if status.HighWatermark < 0 {
 		return false, nil
 	}
 	shape := logShape{logStart: view.LogStartOffset, end: end, epochs: view.Epochs, snapshots: status.snapshots}
-	switch v := shape.judge(at); {
+	switch v := shape.validate(at); {
 	case v.snapshot != nil:
-		answer.SnapshotID.EndOffset, answer.SnapshotID.Epoch = v.snapshot.EndOffset, v.snapshot.Epoch
+		response.SnapshotID.EndOffset, response.SnapshotID.Epoch = v.snapshot.EndOffset, v.snapshot.Epoch
 		return true, nil
 	case v.diverging != nil:
-		answer.DivergingEpoch.EndOffset, answer.DivergingEpoch.Epoch = v.diverging.Offset, v.diverging.Epoch
+		response.DivergingEpoch.EndOffset, response.DivergingEpoch.Epoch = v.diverging.Offset, v.diverging.Epoch
 		return true, nil
 	case at.Offset >= end:
 		return false, nil
@@ -212,8 +212,8 @@ func (o *observers) read(req *kmsg.FetchRequest, at fetchPoint, status *Status, 
 	if err != nil {
 		return false, err
 	}
-	answer.RecordBatches, err = readData(data)
-	return len(answer.RecordBatches) > 0, err
+	response.RecordBatches, err = readData(data)
+	return len(response.RecordBatches) > 0, err
 }
 
 // leader fills a response's CurrentLeader fields.
@@ -309,12 +309,12 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 	}
 	part := &req.Topics[0].Partitions[0]
 	status := o.board.get()
-	answer := kmsg.NewFetchSnapshotResponseTopicPartition()
-	answer.Partition = part.Partition
-	answer.SnapshotID.EndOffset, answer.SnapshotID.Epoch = part.SnapshotID.EndOffset, part.SnapshotID.Epoch
-	o.leader(status, &answer.CurrentLeader.LeaderID, &answer.CurrentLeader.LeaderEpoch)
-	if err := o.readSnapshot(req, part, status, &answer); err != nil {
-		answer.ErrorCode = o.code(err)
+	response := kmsg.NewFetchSnapshotResponseTopicPartition()
+	response.Partition = part.Partition
+	response.SnapshotID.EndOffset, response.SnapshotID.Epoch = part.SnapshotID.EndOffset, part.SnapshotID.Epoch
+	o.leader(status, &response.CurrentLeader.LeaderID, &response.CurrentLeader.LeaderEpoch)
+	if err := o.readSnapshot(req, part, status, &response); err != nil {
+		response.ErrorCode = o.code(err)
 	}
 	if e, ok := o.leaderEndpoint(status, listener); ok && req.Version >= 1 {
 		n := kmsg.NewFetchSnapshotResponseNodeEndpoint()
@@ -323,12 +323,12 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 	}
 	topic := kmsg.NewFetchSnapshotResponseTopic()
 	topic.Topic = req.Topics[0].Topic
-	topic.Partitions = append(topic.Partitions, answer)
+	topic.Partitions = append(topic.Partitions, response)
 	resp.Topics = append(resp.Topics, topic)
 	return resp
 }
 
-func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status, answer *kmsg.FetchSnapshotResponseTopicPartition) error {
+func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status, response *kmsg.FetchSnapshotResponseTopicPartition) error {
 	if req.Topics[0].Topic != kafka.MetadataTopic || part.Partition != 0 {
 		return ErrUnknownTopicOrPartition
 	}
@@ -354,9 +354,9 @@ func (o *observers) readSnapshot(req *kmsg.FetchSnapshotRequest, part *kmsg.Fetc
 	if part.Position < 0 || part.Position >= size {
 		return ErrPositionOutOfRange
 	}
-	answer.Size, answer.Position = size, part.Position
-	answer.Bytes = make([]byte, min(int64(min(max(req.MaxBytes, 0), maxFetchBytes)), size-part.Position))
-	if n, err := f.ReadAt(answer.Bytes, part.Position); n < len(answer.Bytes) {
+	response.Size, response.Position = size, part.Position
+	response.Bytes = make([]byte, min(int64(min(max(req.MaxBytes, 0), maxFetchBytes)), size-part.Position))
+	if n, err := f.ReadAt(response.Bytes, part.Position); n < len(response.Bytes) {
 		return errors.Join(err, io.ErrUnexpectedEOF)
 	}
 	return nil

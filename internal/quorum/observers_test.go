@@ -153,7 +153,7 @@ func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 			{97, 2}: "diverging 95 2", {120, 2}: "diverging 95 2", {90, 3}: "diverging 95 2", {101, 4}: "diverging 100 4",
 		} {
 			got := "records"
-			switch v := shape.judge(at); {
+			switch v := shape.validate(at); {
 			case v.snapshot != nil:
 				got = "snapshot"
 				if *v.snapshot != (SnapshotID{90, 2}) {
@@ -169,7 +169,7 @@ func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 	}
 	// An empty log accepts a fetch at its snapshot's end.
 	empty := logShape{logStart: 60, end: 60, snapshots: []SnapshotID{{60, 2}}}
-	if v := empty.judge(fetchPoint{60, 2}); v.snapshot != nil || v.diverging != nil {
+	if v := empty.validate(fetchPoint{60, 2}); v.snapshot != nil || v.diverging != nil {
 		t.Errorf("the snapshot's own end: %+v", v)
 	}
 }

@@ -14,11 +14,12 @@ import (
 	"strconv"
 	"strings"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	pb "go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 const (
@@ -284,32 +285,32 @@ func walkSnapshotBatch(b record.Batch, first bool, footer *bool, f func(value []
 
 // receivedSnapshot is a decoded snapshot from the leader.
 type receivedSnapshot struct {
-	place  position
+	pos    position
 	voters []Voter
 	file   []byte // empty if the leader's log starts at offset 0
 }
 
 // snapshotPosition returns the end position of a MsgSnap. If its EndOffset is positive, the file must be fetched and
 // appended to the message before raft sees it.
-func snapshotPlace(m *pb.Message) (place position, err error) {
+func snapshotPosition(m *pb.Message) (pos position, err error) {
 	f := &fields{b: m.GetSnapshot().GetData()}
-	place = f.position()
-	return place, f.err
+	pos = f.position()
+	return pos, f.err
 }
 
 // checkSnapshot decodes and fully validates a peer's snapshot.
 func checkSnapshot(snapshot *pb.Snapshot) (receivedSnapshot, error) {
 	f := &fields{b: snapshot.GetData()}
-	r := receivedSnapshot{place: f.position()}
+	r := receivedSnapshot{pos: f.position()}
 	_, r.voters = f.membership()
 	r.file = f.b
 	m := snapshot.GetMetadata()
 	switch {
 	case f.err != nil:
 		return r, f.err
-	case m.GetIndex() != r.place.Index || m.GetTerm() != r.place.Term || r.place.Term > math.MaxInt32 || r.place.EndOffset < 0:
-		return r, fmt.Errorf("snapshot of index %d, term %d holds %+v", m.GetIndex(), m.GetTerm(), r.place)
-	case r.place.EndOffset == 0:
+	case m.GetIndex() != r.pos.Index || m.GetTerm() != r.pos.Term || r.pos.Term > math.MaxInt32 || r.pos.EndOffset < 0:
+		return r, fmt.Errorf("snapshot of index %d, term %d holds %+v", m.GetIndex(), m.GetTerm(), r.pos)
+	case r.pos.EndOffset == 0:
 		return r, nil
 	}
 	return r, walkSnapshot(r.file, func([]byte) error { return nil })
@@ -322,9 +323,9 @@ func (s *storage) install(snapshot *pb.Snapshot, hard *pb.HardState) (position, 
 	if err != nil {
 		return position{}, nil, err
 	}
-	place, voters := r.place, r.voters
-	if place.EndOffset > 0 {
-		err := writePart(s.fs, s.dir, place.snapshotID(), func(write func([]byte) error) error { return write(r.file) })
+	pos, voters := r.pos, r.voters
+	if pos.EndOffset > 0 {
+		err := writePart(s.fs, s.dir, pos.snapshotID(), func(write func([]byte) error) error { return write(r.file) })
 		if err != nil {
 			return position{}, nil, err
 		}
@@ -333,11 +334,11 @@ func (s *storage) install(snapshot *pb.Snapshot, hard *pb.HardState) (position, 
 	if hard != nil && hard.GetTerm() > 0 {
 		next.term, next.vote = hard.GetTerm(), hard.GetVote()
 	}
-	next.commit = max(next.commit, place.Index)
-	next.base, next.snapshot, next.reset = place, place, true
+	next.commit = max(next.commit, pos.Index)
+	next.base, next.snapshot, next.reset = pos, pos, true
 	next.membership, next.voters = proto.Clone(snapshot.GetMetadata().GetConfState()).(*pb.ConfState), voters
 	if err := s.startOver(next); err != nil {
 		return position{}, nil, err
 	}
-	return place, voters, nil
+	return pos, voters, nil
 }

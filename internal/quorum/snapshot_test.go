@@ -7,10 +7,11 @@ import (
 	"slices"
 	"testing"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/record"
 	"github.com/stelelog/stele/internal/vfs"
-	pb "go.etcd.io/raft/v3/raftpb"
 )
 
 const kafkaLog = "../../test/reference/testdata/kafka-4.4.0/datadir/__cluster_metadata-0"
@@ -102,7 +103,7 @@ func TestSnapshotInstallIsAtomic(t *testing.T) {
 	}
 	saveEntries(t, ls, 5, mappingEntry{2, 5}, mappingEntry{3, 5}, mappingEntry{4, 5}, mappingEntry{5, 5}, mappingEntry{6, 5})
 	ls.state.commit = 6
-	at, err := ls.place(ls.runs.nextOffs)
+	at, err := ls.positionAt(ls.runs.nextOffs)
 	if err != nil {
 		t.Fatal(err)
 	}

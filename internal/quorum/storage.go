@@ -59,9 +59,9 @@ type storage struct {
 	changed uint64
 
 	// waitForDiskSpace sleeps on a full disk and reports whether to retry. If nil, writes are not retried.
-	waitForRoom func() bool
+	waitForDiskSpace func() bool
 	// onDiskSpace, if set, is called when the wait for disk space ends.
-	hasRoom func()
+	onDiskSpace func()
 }
 
 // storageOptions configures openStorage.
@@ -404,10 +404,10 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	if err := s.cut(entries[0].GetIndex()); err != nil {
+	if err := s.truncate(entries[0].GetIndex()); err != nil {
 		return err
 	}
-	if err := s.untilRoom(func() error { return s.append(entries) }); err != nil {
+	if err := s.retryWhileFull(func() error { return s.append(entries) }); err != nil {
 		return err
 	}
 	if !mutantLogUnsynced {
@@ -435,19 +435,19 @@ func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
 
 // retryWhileFull retries f, which must fail atomically, while the disk is full. This blocks the event loop; brokers
 // keep serving with their current metadata.
-func (s *storage) untilRoom(f func() error) error {
-	for told := false; ; told = true {
+func (s *storage) retryWhileFull(f func() error) error {
+	for logged := false; ; logged = true {
 		err := f()
-		if !log.IsFull(err) || s.waitForRoom == nil || s.log.Err() != nil {
-			if told && s.hasRoom != nil {
-				s.hasRoom()
+		if !log.IsFull(err) || s.waitForDiskSpace == nil || s.log.Err() != nil {
+			if logged && s.onDiskSpace != nil {
+				s.onDiskSpace()
 			}
 			return err
 		}
-		if !s.waitForRoom() {
+		if !s.waitForDiskSpace() {
 			return err
 		}
-		if !told {
+		if !logged {
 			ledger.Record(s.logger, ledger.Entry{
 				Reason: ledger.MetadataDiskFull, Cause: err.Error(), Info: ledger.DiskInfo{Dir: s.dir},
 			})
@@ -456,11 +456,11 @@ func (s *storage) untilRoom(f func() error) error {
 }
 
 func (s *storage) writeState(next *state) error {
-	return s.untilRoom(func() error { return writeState(s.fs, s.dir, next) })
+	return s.retryWhileFull(func() error { return writeState(s.fs, s.dir, next) })
 }
 
 // truncate removes the uncommitted entries from index on, which a newer leader has replaced.
-func (s *storage) cut(index uint64) error {
+func (s *storage) truncate(index uint64) error {
 	if index == s.runs.next {
 		return nil
 	}
@@ -501,32 +501,32 @@ func (s *storage) findLastTimestamp() error {
 // append writes entries in a single log append.
 func (s *storage) append(entries []*pb.Entry) error {
 	var raw []byte
-	place := position{Index: s.runs.lastIndex(), Term: s.runs.lastTerm(), EndOffset: s.runs.nextOffs, Timestamp: s.lastTimestamp}
+	pos := position{Index: s.runs.lastIndex(), Term: s.runs.lastTerm(), EndOffset: s.runs.nextOffs, Timestamp: s.lastTimestamp}
 	appended := make([]position, 0, len(entries))
 	for _, e := range entries {
-		if e.GetIndex() != place.Index+1 || e.GetTerm() < place.Term || e.GetTerm() > math.MaxInt32 {
-			return fmt.Errorf("entry (index %d, term %d) cannot follow (index %d, term %d)", e.GetIndex(), e.GetTerm(), place.Index, place.Term)
+		if e.GetIndex() != pos.Index+1 || e.GetTerm() < pos.Term || e.GetTerm() > math.MaxInt32 {
+			return fmt.Errorf("entry (index %d, term %d) cannot follow (index %d, term %d)", e.GetIndex(), e.GetTerm(), pos.Index, pos.Term)
 		}
-		batch, err := encodeEntry(e, place.EndOffset, place.Timestamp)
+		batch, err := encodeEntry(e, pos.EndOffset, pos.Timestamp)
 		if err != nil {
 			return err
 		}
-		place = follow(place, batch, e.GetTerm())
+		pos = positionAfter(pos, batch, e.GetTerm())
 		raw = append(raw, batch...)
-		appended = append(appended, place)
+		appended = append(appended, pos)
 	}
-	if _, err := s.log.AppendAsFollower(raw, int32(place.Term)); err != nil {
+	if _, err := s.log.AppendAsFollower(raw, int32(pos.Term)); err != nil {
 		return err
 	}
-	if end := s.endOffset(); end != place.EndOffset {
-		return fmt.Errorf("metadata log ends at %d after an append that ends at %d", end, place.EndOffset)
+	if end := s.endOffset(); end != pos.EndOffset {
+		return fmt.Errorf("metadata log ends at %d after an append that ends at %d", end, pos.EndOffset)
 	}
 	for i, p := range appended {
 		s.runs.append(p.Term, p.EndOffset-s.runs.nextOffs)
 		s.recent = append(s.recent, entries[i])
 		s.recentSize += len(entries[i].GetData())
 	}
-	s.lastTimestamp = place.Timestamp
+	s.lastTimestamp = pos.Timestamp
 	for s.recentSize > recentBytes && len(s.recent) > 1 {
 		s.recentSize -= len(s.recent[0].GetData())
 		s.recent[0] = nil
@@ -536,7 +536,7 @@ func (s *storage) append(entries []*pb.Entry) error {
 }
 
 // positionAfter returns the position after a batch of the given term that starts at p.
-func follow(p position, batch record.Batch, term uint64) position {
+func positionAfter(p position, batch record.Batch, term uint64) position {
 	return position{Index: p.Index + 1, Term: term, EndOffset: batch.NextOffset(), Timestamp: batch.MaxTimestamp()}
 }
 
@@ -545,9 +545,9 @@ func follow(p position, batch record.Batch, term uint64) position {
 func (s *storage) persistCommit() error { return writeState(s.fs, s.dir, &s.state) }
 
 // snapshotTaken records the completed snapshot at pos as the latest.
-func (s *storage) snapshotTaken(place position, membership *pb.ConfState, voters []Voter) error {
+func (s *storage) snapshotTaken(pos position, membership *pb.ConfState, voters []Voter) error {
 	next := s.state
-	next.snapshot, next.membership, next.voters = place, membership, voters
+	next.snapshot, next.membership, next.voters = pos, membership, voters
 	if err := s.writeState(&next); err != nil {
 		return err
 	}
@@ -581,7 +581,7 @@ func (s *storage) setHighWatermark(hw int64) {
 }
 
 // positionAt returns the position at offset, which must be a batch boundary.
-func (s *storage) place(offset int64) (position, error) {
+func (s *storage) positionAt(offset int64) (position, error) {
 	if offset == s.state.base.EndOffset {
 		return s.state.base, nil
 	}

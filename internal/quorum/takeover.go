@@ -31,7 +31,7 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 		st.term = uint64(max(k.QuorumEpoch, 0))
 		return writeState(fsys, k.Dir, &st)
 	}
-	place := position{Index: 1, Term: uint64(k.Epoch), EndOffset: k.EndOffset, Timestamp: k.Timestamp}
+	pos := position{Index: 1, Term: uint64(k.Epoch), EndOffset: k.EndOffset, Timestamp: k.Timestamp}
 	values, err := k.Image.Encoded()
 	if err != nil {
 		return err
@@ -40,11 +40,11 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	if k.KRaftVersion > 0 {
 		head = append(head, &metadata.KRaftVersion{KRaftVersion: k.KRaftVersion}, &metadata.Voters{Voters: []Voter{voter}})
 	}
-	if err := writeSnapshot(fsys, k.Dir, place.snapshotID(), place.Timestamp, slices.Values(values), head...); err != nil {
+	if err := writeSnapshot(fsys, k.Dir, pos.snapshotID(), pos.Timestamp, slices.Values(values), head...); err != nil {
 		return err
 	}
 	vfs.Failpoint("takeover-snapshot")
 	st := initialState(self, []Voter{voter})
-	st.term, st.base, st.snapshot = uint64(k.QuorumEpoch), place, place
+	st.term, st.base, st.snapshot = uint64(k.QuorumEpoch), pos, pos
 	return writeState(fsys, k.Dir, &st)
 }

@@ -164,8 +164,8 @@ func TestTakeOverOfATornLog(t *testing.T) {
 	if err := vfs.WriteFileAtomic(fs, name, damaged); err != nil {
 		t.Fatal(err)
 	}
-	var refused *KafkaLogError
-	if _, err := InspectKafka(fs, metaDir, 1); !errors.As(err, &refused) || !strings.Contains(err.Error(), name) {
+	var rejected *KafkaLogError
+	if _, err := InspectKafka(fs, metaDir, 1); !errors.As(err, &rejected) || !strings.Contains(err.Error(), name) {
 		t.Errorf("%v", err)
 	}
 }

@@ -61,7 +61,7 @@ func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 		if err := c.node.step(m); err != nil {
 			return err
 		}
-		c.hear(m)
+		c.recordResponse(m)
 	}
 	return nil
 }
@@ -114,7 +114,7 @@ func (c *Core) VoterGone(v Voter) error {
 		return nil
 	}
 	c.log.Info("metadata quorum leader is down; scheduling an election", "leader", v.VoterID, "epoch", c.node.term, "cause", "connection closed and reconnect refused")
-	c.canvass()
+	c.scheduleCampaign()
 	return c.node.forgetLeader()
 }
 
@@ -134,17 +134,17 @@ func (c *Core) send(messages []*pb.Message) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(byVoter)) {
-		if v, ok := c.met[id]; ok {
+		if v, ok := c.extraPeers[id]; ok {
 			c.o.Transport.Send(v, byVoter[id])
 		}
 	}
 }
 
 // maxExtraPeers limits the tracked peers that are not known voters.
-const maxMet = 64
+const maxExtraPeers = 64
 
 // addPeer calls Core.AddPeer on the event loop, unless v is a known voter.
-func (h *Host) meet(ctx context.Context, v Voter) error {
+func (h *Host) addPeer(ctx context.Context, v Voter) error {
 	if h.Status().votes(v) {
 		return nil
 	}
@@ -159,10 +159,10 @@ func (c *Core) Meet(v Voter) {
 	if c.board.get().votes(v) {
 		return
 	}
-	if _, known := c.met[raftIDOf(v)]; !known && len(c.met) >= maxMet {
-		clear(c.met) // active peers are added again by their next request
+	if _, known := c.extraPeers[raftIDOf(v)]; !known && len(c.extraPeers) >= maxExtraPeers {
+		clear(c.extraPeers) // active peers are added again by their next request
 	}
-	c.met[raftIDOf(v)] = v
+	c.extraPeers[raftIDOf(v)] = v
 }
 
 // votes reports whether v's node and directory ID belong to a voter.

@@ -119,7 +119,7 @@ func (v *logVerifier) log() error {
 			}
 		}
 		for len(pending) > 0 && pending[0].EndOffset <= b.BaseOffset() {
-			if err := v.meet(pending[0]); err != nil {
+			if err := v.checkSnapshot(pending[0]); err != nil {
 				return err
 			}
 			pending = pending[1:]
@@ -131,7 +131,7 @@ func (v *logVerifier) log() error {
 		return err
 	}
 	for _, id := range pending {
-		if err := v.meet(id); err != nil {
+		if err := v.checkSnapshot(id); err != nil {
 			return err
 		}
 	}
@@ -173,7 +173,7 @@ func (v *logVerifier) replay(b record.Batch) {
 }
 
 // checkSnapshot compares a snapshot with the replayed image, or adopts it if there is no valid image.
-func (v *logVerifier) meet(id SnapshotID) error {
+func (v *logVerifier) checkSnapshot(id SnapshotID) error {
 	img, err := readImage(v.fs, filepath.Join(v.dir, id.file()), position{EndOffset: id.EndOffset, Term: uint64(id.Epoch)})
 	var broken *SnapshotError
 	switch {

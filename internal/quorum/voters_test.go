@@ -8,12 +8,13 @@ import (
 	"testing"
 	"testing/cryptotest"
 
-	"github.com/stelelog/stele/internal/record"
-	"github.com/stelelog/stele/internal/vfs"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/record"
+	"github.com/stelelog/stele/internal/vfs"
 )
 
 // simVoter is one voter of the simulated quorum: a disk that outlives the node on it.
@@ -75,7 +76,7 @@ func (q *simQuorum) crash(v *simVoter) {
 // run drains a voter, restarting it after a disk fault.
 func (q *simQuorum) run(v *simVoter) {
 	var pulled error // disk fault while reading a snapshot
-	err := v.node.drain(follower{
+	err := v.node.drain(readyHandlers{
 		send: func(messages []*pb.Message) {
 			if err := attachSnapshots(v.node.store, messages); err != nil {
 				pulled = err
@@ -85,8 +86,8 @@ func (q *simQuorum) run(v *simVoter) {
 				q.network = append(q.network, proto.Clone(m).(*pb.Message))
 			}
 		},
-		restored: func(position) error { return nil },
-		moved:    func() {},
+		restored:     func(position) error { return nil },
+		stateChanged: func() {},
 		applied: func(c committed) error {
 			index := c.Entry.GetIndex()
 			if before, ok := q.history[index]; ok && !bytes.Equal(before, c.Batch) {
@@ -335,7 +336,7 @@ func TestStateIsDurableBeforeSend(t *testing.T) {
 		t.Fatal(err)
 	}
 	sent := map[pb.MessageType]int{}
-	f := follower{
+	f := readyHandlers{
 		send: func(messages []*pb.Message) {
 			left, err := openTest(mem.CrashClone(vfs.LoseUnsynced, 0), self)
 			if err != nil {
@@ -354,7 +355,7 @@ func TestStateIsDurableBeforeSend(t *testing.T) {
 				}
 			}
 		},
-		restored: func(position) error { return nil }, moved: func() {}, applied: func(committed) error { return nil },
+		restored: func(position) error { return nil }, stateChanged: func() {}, applied: func(committed) error { return nil },
 	}
 	from, to := raftIDOf(other), n.id
 	for _, m := range []*pb.Message{
@@ -406,7 +407,7 @@ func TestRestartedVoterIsAtMostOneChangeBehind(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := n.drain(follower{moved: func() {}, applied: func(committed) error { return nil }}); err != nil {
+		if err := n.drain(readyHandlers{stateChanged: func() {}, applied: func(committed) error { return nil }}); err != nil {
 			t.Fatal(err)
 		}
 		if got, want := len(n.membership.GetVoters()), len(voters)-1; got != want {
@@ -421,11 +422,11 @@ func attachSnapshots(s *storage, messages []*pb.Message) error {
 		if m.GetType() != pb.MsgSnap {
 			continue
 		}
-		place, err := snapshotPlace(m)
-		if err != nil || place.EndOffset == 0 {
+		pos, err := snapshotPosition(m)
+		if err != nil || pos.EndOffset == 0 {
 			continue
 		}
-		file, err := vfs.ReadFile(s.fs, filepath.Join(s.dir, place.snapshotID().file()))
+		file, err := vfs.ReadFile(s.fs, filepath.Join(s.dir, pos.snapshotID().file()))
 		if err != nil {
 			return err
 		}

@@ -26,11 +26,11 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	m.image.Store(img)
-	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict { return m.judge(img, tp, id) })
+	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict { return m.classifyLog(img, tp, id) })
 	for tp, why := range failed {
 		if t, ok := img.Topic(tp.Topic); ok {
 			if state, ok := t.Partition(tp.Partition); ok {
-				m.notOpened(assignment{t, state}, why)
+				m.recordOpenFailure(assignment{t, state}, why)
 			}
 		}
 	}
@@ -41,7 +41,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 }
 
 // classifyLog decides whether the log of tp, with the given topic ID, belongs to this broker.
-func (m *Manager) judge(img *metadata.Image, tp kafka.TopicPartition, id [16]byte) log.Verdict {
+func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [16]byte) log.Verdict {
 	t, ok := img.Topic(tp.Topic)
 	switch {
 	case id == [16]byte{}:
@@ -78,21 +78,21 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	previous := m.applied
 	m.applied = img
 	m.image.Store(img)
-	tell := &storm{logger: m.o.Logger, events: m.events, before: previous, after: img}
+	changes := &roleChangeLogger{logger: m.o.Logger, events: m.events, before: previous, after: img}
 	var changed []assignment
 	everything := delta == nil || previous == nil || delta.Base() != previous
 	if everything {
-		m.dropVanished(img, tell)
+		m.dropVanished(img, changes)
 		for _, t := range img.Topics().All() {
 			for _, p := range t.Partitions().All() {
 				changed = append(changed, assignment{t, p})
 			}
 		}
 	} else {
-		changed = m.changedBy(img, delta, tell)
-		tell.witness(m.o.BrokerID, delta, changed)
+		changed = m.changedBy(img, delta, changes)
+		changes.recordClusterEvents(m.o.BrokerID, delta, changed)
 	}
-	m.dropMoved(changed, tell)
+	m.dropMoved(changed, changes)
 	m.forgetUnopened(img)
 	m.createMissing(img, changed)
 
@@ -112,9 +112,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	}
 	now := m.now()
 	for _, a := range changed {
-		m.takeRole(a, now, tell)
+		m.applyRole(a, now, changes)
 	}
-	tell.done(img.Offset())
+	changes.done(img.Offset())
 	m.resumeMoves(changed)
 
 	if reconfigure {
@@ -123,10 +123,10 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 }
 
 // changedBy returns the partitions changed by delta and drops those of deleted topics.
-func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, tell *storm) (changed []assignment) {
+func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, changes *roleChangeLogger) (changed []assignment) {
 	for id, c := range delta.Topics {
 		if c.Removed {
-			m.dropTopic(id, tell)
+			m.dropTopic(id, changes)
 			continue
 		}
 		t, ok := img.TopicByID(id)
@@ -146,34 +146,34 @@ func (m *Manager) changedBy(img *metadata.Image, delta *metadata.Delta, tell *st
 }
 
 // dropVanished removes the hosted partitions that no longer exist in img.
-func (m *Manager) dropVanished(img *metadata.Image, tell *storm) {
+func (m *Manager) dropVanished(img *metadata.Image, changes *roleChangeLogger) {
 	for _, p := range m.partitions() {
 		t, ok := img.TopicByID(p.topicID)
 		if !ok {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", changes)
 		} else if _, ok := t.Partition(p.id); !ok {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "partition deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "partition deleted", changes)
 		}
 	}
 }
 
 // dropTopic removes all partitions of a topic that was deleted.
-func (m *Manager) dropTopic(id kafka.UUID, tell *storm) {
+func (m *Manager) dropTopic(id kafka.UUID, changes *roleChangeLogger) {
 	for _, p := range m.partitions() {
 		if p.topicID == id {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", tell)
+			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", changes)
 		}
 	}
 }
 
 // drop stops a partition and deletes its log. Pending requests fail with err.
-func (m *Manager) drop(p *Partition, err error, cause string, tell *storm) {
+func (m *Manager) drop(p *Partition, err error, cause string, changes *roleChangeLogger) {
 	m.remove(p)
 	m.fetchers.forget(p)
 	m.endMove(p, cause)
 	m.traffic.leave(p.topic)
 	p.stop(err)
-	tell.dropped(p, cause)
+	changes.dropped(p, cause)
 	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
 		m.o.Logger.Error("failed to delete replica", "topic", p.topic, "partition", p.id, "error", err)
 		_ = p.failedIO(err)
@@ -181,12 +181,12 @@ func (m *Manager) drop(p *Partition, err error, cause string, tell *storm) {
 }
 
 // dropMoved removes the replicas that were reassigned to other brokers.
-func (m *Manager) dropMoved(changed []assignment, tell *storm) {
+func (m *Manager) dropMoved(changed []assignment, changes *roleChangeLogger) {
 	for _, a := range changed {
 		p := m.hosted(a)
 		if p != nil && !slices.Contains(a.state.Replicas, m.o.BrokerID) {
 			m.drop(p, &core.NotLeaderOrFollowerError{Topic: p.topic, Partition: p.id,
-				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}}, "reassigned to other brokers", tell)
+				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}}, "reassigned to other brokers", changes)
 		}
 	}
 }
@@ -209,22 +209,22 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 			continue
 		}
 		if err := checkNotTiered(img, a.topic.Name); err != nil {
-			m.notOpened(a, err)
-		} else if path, missing := m.placeOf(a); missing != nil {
-			m.notOpened(a, missing)
+			m.recordOpenFailure(a, err)
+		} else if path, missing := m.logDirFor(a); missing != nil {
+			m.recordOpenFailure(a, missing)
 		} else {
 			all = append(all, placed{a, m.o.Dirs.Place(path)})
 		}
 	}
-	sideBySide(all, func(one placed) {
+	forEachParallel(all, func(one placed) {
 		if err := m.create(img, one.topic, one.state, one.place); err != nil {
-			m.notOpened(one.assignment, err)
+			m.recordOpenFailure(one.assignment, err)
 		}
 	})
 }
 
 // applyRole makes a partition leader or follower according to the metadata.
-func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
+func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogger) {
 	p := m.hosted(a)
 	if p == nil || p.Err() != nil {
 		return
@@ -238,14 +238,14 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 		case err != nil:
 			m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id, "leaderEpoch", l.LeaderEpoch, "error", err)
 			_ = p.failedIO(err)
-			m.lost(p.topicID, p.id)
+			m.reportLost(p.topicID, p.id)
 		case changed:
 			pos := p.Positions()
 			if l.Recovering && (was.Kind != core.RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
-				tell.uncleanElection(is, pos)
+				changes.uncleanElection(is, pos)
 			}
-			tell.roleChange(was, is, pos.End, a)
-			m.tellISR(p, was, is)
+			changes.roleChange(was, is, pos.End, a)
+			m.recordISRChange(p, was, is)
 		}
 		return
 	}
@@ -253,7 +253,7 @@ func (m *Manager) takeRole(a assignment, now time.Time, tell *storm) {
 	if !changed {
 		return
 	}
-	tell.roleChange(was, is, p.Positions().End, a)
+	changes.roleChange(was, is, p.Positions().End, a)
 	if err != nil {
 		_ = p.failedIO(err)
 		return
@@ -288,7 +288,7 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 // logDirFor returns the log directory for a partition, or "" if any may be chosen. It fails if the assigned directory
 // is missing while the replica is still electable, because an empty log would then replace committed records. A replica
 // that is not electable is replicated from scratch.
-func (m *Manager) placeOf(a assignment) (path string, missing error) {
+func (m *Manager) logDirFor(a assignment) (path string, missing error) {
 	assigned, _ := a.state.Directory(m.o.BrokerID)
 	path, known := m.o.Directories[assigned]
 	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
@@ -312,7 +312,7 @@ func (m *Manager) placeOf(a assignment) (path string, missing error) {
 }
 
 // recordOpenFailure logs and stores the error of a log that failed to open. Requests for the partition return it.
-func (m *Manager) notOpened(a assignment, err error) {
+func (m *Manager) recordOpenFailure(a assignment, err error) {
 	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
 	m.mu.Lock()
 	before := m.unopened[tp]
@@ -339,7 +339,7 @@ func (m *Manager) notOpened(a assignment, err error) {
 		m.DirectoryOffline(storage.Dir, storage)
 		return
 	}
-	m.lost(a.topic.ID, a.state.ID)
+	m.reportLost(a.topic.ID, a.state.ID)
 }
 
 // retryUnopened retries the partitions that failed to open because the disk was full.
@@ -374,12 +374,12 @@ func (m *Manager) retryUnopened() {
 			}
 		}
 	}
-	tell := &storm{logger: m.o.Logger, events: m.events}
+	changes := &roleChangeLogger{logger: m.o.Logger, events: m.events}
 	m.createMissing(img, again)
 	for _, a := range again {
-		m.takeRole(a, m.now(), tell)
+		m.applyRole(a, m.now(), changes)
 	}
-	tell.done(img.Offset())
+	changes.done(img.Offset())
 }
 
 // forgetUnopened clears the open errors of partitions that are no longer assigned to this broker.
@@ -394,7 +394,7 @@ func (m *Manager) forgetUnopened(img *metadata.Image) {
 }
 
 // reportLost assigns an unusable replica to the LOST directory, so that the controller treats it as offline (KIP-858).
-func (m *Manager) lost(topic kafka.UUID, partition int32) {
+func (m *Manager) reportLost(topic kafka.UUID, partition int32) {
 	if m.o.DirectoryAssigned != nil {
 		m.o.DirectoryAssigned(topic, partition, kafka.DirLost)
 	}
@@ -474,7 +474,7 @@ func (m *Manager) DirectoryOffline(path string, cause error) {
 		p.stop(err)
 		if state, ok := m.image.Load().Partition(p.topic, p.id); ok {
 			if at, known := m.o.Directories[directoryOf(state, m.o.BrokerID)]; known && at != path {
-				m.lost(p.topicID, p.id) // the metadata assigns it to another directory
+				m.reportLost(p.topicID, p.id) // the metadata assigns it to another directory
 			}
 		}
 	}
@@ -508,7 +508,7 @@ func (m *Manager) sendISR(p *Partition, change core.AlterPartition) {
 		was, is, reaction := p.alterPartitionDone(change, outcome, returned)
 		switch reaction {
 		case core.AlterAdopted:
-			m.tellISR(p, was, is)
+			m.recordISRChange(p, was, is)
 		case core.AlterRetry:
 			time.AfterFunc(core.AlterPartitionRetry, func() {
 				select {

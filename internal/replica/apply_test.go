@@ -424,7 +424,7 @@ func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	})
 	t1, _ := n.img.Topic("t")
 	p0, _ := t1.Partition(0)
-	n.m.notOpened(assignment{t1, p0}, &log.CorruptError{Dir: "/data/t-0", Err: errors.New("epochs fall")})
+	n.m.recordOpenFailure(assignment{t1, p0}, &log.CorruptError{Dir: "/data/t-0", Err: errors.New("epochs fall")})
 	_, err := n.m.Partition("t", 0)
 	var corrupt *log.CorruptError
 	if !errors.As(err, &corrupt) || <-lost != kafka.DirLost {
@@ -502,8 +502,8 @@ func TestCorruptLogGoesOffline(t *testing.T) {
 	if len(lost) != 1 {
 		t.Errorf("the controller was told %d times", len(lost))
 	}
-	if said := n.logs.String(); strings.Count(said, "log lost") != 1 {
-		t.Errorf("the log says it %d times:\n%s", strings.Count(said, "log lost"), said)
+	if logged := n.logs.String(); strings.Count(logged, "log lost") != 1 {
+		t.Errorf("the log says it %d times:\n%s", strings.Count(logged, "log lost"), logged)
 	}
 	n.mustProduce("u", 1)
 	n.losesLog = true

@@ -15,7 +15,7 @@ import (
 // works with Apache Kafka controllers.
 
 // unavailableCause returns why a broker's replica is unavailable, or "" if it is available.
-func absence(img *metadata.Image, p *metadata.Partition, id int32) string {
+func unavailableCause(img *metadata.Image, p *metadata.Partition, id int32) string {
 	b, registered := img.Broker(id)
 	dir, placed := p.Directory(id)
 	switch {
@@ -50,7 +50,7 @@ func electionCause(before, after *metadata.Image, a assignment) (reason ledger.R
 	case was.Leader == metadata.NoLeader:
 		return ledger.LeaderRestored, ""
 	}
-	if why := absence(after, a.state, was.Leader); why != "" {
+	if why := unavailableCause(after, a.state, was.Leader); why != "" {
 		return ledger.LeaderUnavailable, why
 	}
 	if !slices.Contains(a.state.ISR, was.Leader) {
@@ -66,8 +66,8 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 	for _, id := range was.ISR {
 		switch {
 		case slices.Contains(is.ISR, id):
-		case known && absence(img, p, id) != "":
-			causes = append(causes, absence(img, p, id))
+		case known && unavailableCause(img, p, id) != "":
+			causes = append(causes, unavailableCause(img, p, id))
 		default:
 			causes = append(causes, fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id))
 		}
@@ -82,7 +82,7 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 
 // recordClusterEvents records broker fencing and leaderless partitions, which the affected brokers cannot record
 // themselves. To avoid duplicates, only the unfenced broker with the lowest ID does so.
-func (s *storm) witness(self int32, delta *metadata.Delta, changed []assignment) {
+func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta, changed []assignment) {
 	if own, ok := s.after.Broker(self); !ok || own.Fenced {
 		return
 	}

@@ -123,7 +123,7 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	if err != nil {
 		return 0, p.failedIO(err)
 	}
-	p.moved()
+	p.wakeWaiters()
 	return offset, nil
 }
 
@@ -139,8 +139,8 @@ func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error)
 	p.mu.Lock()
 	low, known := p.state.LowWatermark(logStart, p.m.broker)
 	p.mu.Unlock()
-	if copied, ok := p.m.o.Dirs.Future(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
-		v := copied.View()
+	if future, ok := p.m.o.Dirs.Future(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
+		v := future.View()
 		low = min(low, v.LogStartOffset)
 		v.Release()
 	}

@@ -46,7 +46,7 @@ const growingShown = 5
 // DescribeLogDirs returns all log directories sorted by path, with replicas sorted by topic and partition.
 func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	var out []LogDirDescription
-	cordoned, rooms := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
+	cordoned, statuses := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
 	for _, path := range m.o.Dirs.Online() {
 		d := LogDirDescription{Path: path, Total: -1, Usable: -1, Cordoned: slices.Contains(cordoned, path)}
 		if m.o.Usage != nil {
@@ -54,8 +54,8 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 				d.Total, d.Usable = total, usable
 			}
 		}
-		if at := slices.IndexFunc(rooms, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
-			d.Room, d.Growing = &rooms[at], m.o.Dirs.Growing(path, growingShown)
+		if at := slices.IndexFunc(statuses, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
+			d.Room, d.Growing = &statuses[at], m.o.Dirs.Growing(path, growingShown)
 		}
 		out = append(out, d)
 	}

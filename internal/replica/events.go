@@ -16,15 +16,15 @@ import (
 
 // Events counts role changes, ISR changes and log events. The zero value is ready for use and safe for concurrent use.
 type Events struct {
-	roles    [core.RoleFollower + 1]atomic.Int64
-	shrinks  atomic.Int64
-	expands  atomic.Int64
-	timedOut atomic.Int64
-	fenced   atomic.Int64
-	unknown  atomic.Int64
-	unclean  atomic.Int64
-	cut      [2]atomic.Int64 // above and below the high watermark
-	logs     [log.EventHeldByFuture + 1]atomic.Int64
+	roles     [core.RoleFollower + 1]atomic.Int64
+	shrinks   atomic.Int64
+	expands   atomic.Int64
+	timedOut  atomic.Int64
+	fenced    atomic.Int64
+	unknown   atomic.Int64
+	unclean   atomic.Int64
+	truncated [2]atomic.Int64 // above and below the high watermark
+	logs      [log.EventHeldByFuture + 1]atomic.Int64
 }
 
 // Counts holds the event totals since startup.
@@ -51,7 +51,7 @@ func (e *Events) Counts() Counts {
 	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
 		EpochsFenced: e.fenced.Load(), EpochsUnknown: e.unknown.Load(), UncleanElections: e.unclean.Load(),
-		CutUncommitted: e.cut[0].Load(), CutCommitted: e.cut[1].Load()}
+		CutUncommitted: e.truncated[0].Load(), CutCommitted: e.truncated[1].Load()}
 	for k := range e.roles {
 		c.RoleChanges[core.RoleKind(k)] = e.roles[k].Load()
 	}
@@ -79,14 +79,14 @@ func (e *Events) isrChanged(shrink bool) {
 func (e *Events) produceTimedOut() { e.timedOut.Add(1) }
 
 // countTruncation counts the offsets removed by truncating to the given offset.
-func (e *Events) offsetsCut(pos core.Positions, to int64) {
-	e.cut[0].Add(max(0, pos.End-max(to, pos.HighWatermark)))
-	e.cut[1].Add(max(0, pos.HighWatermark-to))
+func (e *Events) countTruncation(pos core.Positions, to int64) {
+	e.truncated[0].Add(max(0, pos.End-max(to, pos.HighWatermark)))
+	e.truncated[1].Add(max(0, pos.HighWatermark-to))
 }
 
 // uncleanElection records that this broker became leader in an unclean election. Any data loss becomes visible when the
 // followers truncate.
-func (s *storm) uncleanElection(is *core.Role, pos core.Positions) {
+func (s *roleChangeLogger) uncleanElection(is *core.Role, pos core.Positions) {
 	s.events.unclean.Add(1)
 	ledger.Record(s.logger, ledger.Entry{
 		Topic: is.Topic, Partition: &is.Partition, Reason: ledger.NoReplicaInSync, Actor: "controller",
@@ -105,17 +105,17 @@ const (
 )
 
 // roleChangeLogger logs the role changes of one Apply call.
-type storm struct {
+type roleChangeLogger struct {
 	logger        *slog.Logger
 	events        *Events
 	before, after *metadata.Image // before is nil at startup
-	told          int
+	logged        int
 	created       int
 	drops         int
 }
 
 // roleChange logs and counts a change of role, leader or leader epoch.
-func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
+func (s *roleChangeLogger) roleChange(was, is *core.Role, end int64, a assignment) {
 	if was.Kind == is.Kind && was.Leader == is.Leader && was.LeaderEpoch == is.LeaderEpoch {
 		return
 	}
@@ -129,8 +129,8 @@ func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
 		s.created++
 		entry.Quiet = true
 	} else {
-		s.told++
-		entry.Quiet = s.told > applyLines
+		s.logged++
+		entry.Quiet = s.logged > applyLines
 	}
 	if is.Kind == core.RoleLeader { // only the leader knows the start offset of the epoch
 		ledger.Record(s.logger, entry)
@@ -140,7 +140,7 @@ func (s *storm) roleChange(was, is *core.Role, end int64, a assignment) {
 }
 
 // dropped logs the deletion of a local replica.
-func (s *storm) dropped(p *Partition, cause string) {
+func (s *roleChangeLogger) dropped(p *Partition, cause string) {
 	level := slog.LevelInfo
 	if s.drops++; s.drops > applyLines {
 		level = slog.LevelDebug
@@ -150,12 +150,12 @@ func (s *storm) dropped(p *Partition, cause string) {
 }
 
 // done summarizes the messages that were demoted to debug level.
-func (s *storm) done(offset int64) {
+func (s *roleChangeLogger) done(offset int64) {
 	if s.created > 0 {
 		s.logger.Info("partitions created", "partitions", s.created, "metadataOffset", offset)
 	}
-	if s.told > applyLines {
-		s.logger.Info("partition state messages suppressed", "partitions", s.told-applyLines, "metadataOffset", offset)
+	if s.logged > applyLines {
+		s.logger.Info("partition state messages suppressed", "partitions", s.logged-applyLines, "metadataOffset", offset)
 	}
 	if s.drops > applyLines {
 		s.logger.Info("replica deletion messages suppressed", "partitions", s.drops-applyLines, "metadataOffset", offset)
@@ -163,7 +163,7 @@ func (s *storm) done(offset int64) {
 }
 
 // logEpochError logs and counts a fenced or unknown leader epoch error. It ignores other errors.
-func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
+func (m *Manager) logEpochError(api string, replicaID int32, err error) {
 	var fenced *core.FencedLeaderEpochError
 	var unknown *core.UnknownLeaderEpochError
 	var tp kafka.TopicPartition
@@ -194,7 +194,7 @@ func (m *Manager) tellEpoch(api string, replicaID int32, err error) {
 }
 
 // recordISRChange logs and counts a committed ISR change on the leader.
-func (m *Manager) tellISR(p *Partition, was, is *core.Role) {
+func (m *Manager) recordISRChange(p *Partition, was, is *core.Role) {
 	if slices.Equal(was.ISR, is.ISR) {
 		return
 	}
@@ -234,7 +234,7 @@ type FollowEvent struct {
 	Cut    *core.Truncation
 }
 
-func (m *Manager) tellFollow(e FollowEvent) {
+func (m *Manager) notifyFollow(e FollowEvent) {
 	if m.o.Follow != nil {
 		m.o.Follow(e)
 	}

@@ -106,7 +106,7 @@ func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 		}
 	}
 	if throttled > 0 {
-		m.leaderRate.took(throttled, m.now())
+		m.leaderRate.charge(throttled, m.now())
 	}
 	return res
 }
@@ -139,7 +139,7 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 		res.Release()
 		select {
 		case <-woken:
-		case <-m.whenUnheld(res, watches):
+		case <-m.throttleTimer(res, watches):
 		case <-timer.C:
 			expired = true
 		case <-ctx.Done():
@@ -151,7 +151,7 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 // throttleTimer returns a channel that fires when the leader quota allows the withheld records, or nil if none were
 // withheld. It unwatches the throttled partitions, which would wake the fetch repeatedly. The others stay watched
 // because producers wait for their replication.
-func (m *Manager) whenUnheld(res *FetchResult, watches []watch) <-chan time.Time {
+func (m *Manager) throttleTimer(res *FetchResult, watches []watch) <-chan time.Time {
 	held := false
 	for i := range res.Partitions {
 		if res.Partitions[i].held {
@@ -204,14 +204,14 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 }
 
 // emptyResult returns a result with no records and all offsets -1.
-func (in *FetchPartition) unanswered() FetchedPartition {
+func (in *FetchPartition) emptyResult() FetchedPartition {
 	return FetchedPartition{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, PreferredReadReplica: -1,
 		HighWatermark: core.NoOffset, LastStableOffset: core.NoOffset, LogStartOffset: core.NoOffset}
 }
 
 // readPartition fills out, reading at most left bytes (or one batch, if minOne).
 func (m *Manager) readPartition(req *FetchRequest, in *FetchPartition, out *FetchedPartition, left int, minOne bool, now time.Time) {
-	*out = in.unanswered()
+	*out = in.emptyResult()
 	p, err := m.find(in.Topic, in.TopicID, in.Partition)
 	if err != nil {
 		out.Err = err
@@ -222,15 +222,15 @@ func (m *Manager) readPartition(req *FetchRequest, in *FetchPartition, out *Fetc
 		if out.view != nil {
 			out.view.Release()
 		}
-		*out = in.unanswered()
+		*out = in.emptyResult()
 		out.traffic = p.traffic
 		out.Err = p.failedIO(err)
-		m.tellEpoch("Fetch", req.ReplicaID, err)
+		m.logEpochError("Fetch", req.ReplicaID, err)
 	}
 }
 
 // throttlesFollower reports whether the leader replication quota delays a follower. ISR members are never throttled.
-func (p *Partition) leaderHolds(role *core.Role, follower int32, now time.Time) bool {
+func (p *Partition) throttlesFollower(role *core.Role, follower int32, now time.Time) bool {
 	return p.leaderThrottled.Load() && !slices.Contains(role.ISR, follower) && p.m.leaderRate.pause(now) > 0
 }
 
@@ -260,7 +260,7 @@ func (p *Partition) read(req *FetchRequest, in *FetchPartition, out *FetchedPart
 	if d.Diverging {
 		out.HasDiverging, out.DivergingEpoch = true, d.DivergingEpoch
 	} else {
-		if out.held = !d.AtEnd && q.FromFollower() && p.leaderHolds(role, req.ReplicaID, now); !d.AtEnd && !out.held {
+		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd && !out.held {
 			if out.Records, err = v.Read(in.FetchOffset, d.Bound, maxBytes, minOne); err != nil {
 				return err
 			}

@@ -334,7 +334,7 @@ func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
 	}{{0, "[0-299 e0]"}, {300, "[300-300 e0]"}} {
 		req.Partitions[1].FetchOffset = c.offset
 		res := n.m.Fetch(t.Context(), req)
-		got := n.say(&res.Partitions[0]) + n.say(&res.Partitions[1]) + n.say(&res.Partitions[2])
+		got := n.format(&res.Partitions[0]) + n.format(&res.Partitions[1]) + n.format(&res.Partitions[2])
 		if want := "empty" + c.want + "empty"; got != want {
 			t.Errorf("from %d: %s, want %s", c.offset, got, want)
 		}
@@ -446,7 +446,7 @@ func TestE028_rack_aware_reads(t *testing.T) {
 			}
 			return fmt.Sprint("ask ", f.PreferredReadReplica)
 		}
-		return n.say(&res.Partitions[0])
+		return n.format(&res.Partitions[0])
 	}
 	n.shadow(5, 0)
 	for _, c := range []struct {

@@ -22,7 +22,7 @@ import (
 const firstBackoff = 20 * time.Millisecond
 
 // interruptInterval is the minimum time between interruptions of a long-polling fetch to add partitions.
-const newcomersInterval = 50 * time.Millisecond
+const interruptInterval = 50 * time.Millisecond
 
 // fetchers manages the replica fetcher goroutines, num.replica.fetchers per leader.
 type fetchers struct {
@@ -88,7 +88,7 @@ func (f *fetchers) followLocked(p *Partition, role *core.Role) {
 	}
 	one := f.all[key]
 	if one == nil {
-		one = &fetcher{m: f.m, key: key, parts: map[*Partition]*following{}, wake: make(chan struct{}, 1)}
+		one = &fetcher{m: f.m, key: key, parts: map[*Partition]*fetchState{}, wake: make(chan struct{}, 1)}
 		f.all[key] = one
 		f.running.Go(func() { f.run(one) })
 	}
@@ -158,29 +158,29 @@ type fetcher struct {
 	m   *Manager
 	key fetcherKey
 
-	mu       sync.Mutex
-	parts    map[*Partition]*following
-	wake     chan struct{} // holds a token when parts has changed
-	interval time.Duration // backoff after the last failed request
-	trouble  string        // last logged request error
-	turn     int           // index of the first partition in the next request
-	broken   time.Time     // when a fetch was last interrupted
+	mu            sync.Mutex
+	parts         map[*Partition]*fetchState
+	wake          chan struct{} // holds a token when parts has changed
+	interval      time.Duration // backoff after the last failed request
+	lastError     string        // last logged request error
+	rotation      int           // index of the first partition in the next request
+	lastInterrupt time.Time     // when a fetch was last interrupted
 }
 
 // fetchState is a fetcher's state for one partition.
-type following struct {
-	pause   time.Duration // current backoff
-	until   time.Time     // end of the backoff
-	stopped bool          // until the leader epoch rises
-	failed  bool          // stopped by a local error
-	trouble string        // last logged error
-	inSync  bool          // reached the leader's high watermark, so exempt from throttling
+type fetchState struct {
+	pause     time.Duration // current backoff
+	until     time.Time     // end of the backoff
+	stopped   bool          // until the leader epoch rises
+	failed    bool          // stopped by a local error
+	lastError string        // last logged error
+	inSync    bool          // reached the leader's high watermark, so exempt from throttling
 }
 
 func (f *fetcher) add(p *Partition) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.parts[p] = &following{}
+	f.parts[p] = &fetchState{}
 	f.notify()
 }
 
@@ -216,13 +216,13 @@ func (f *fetcher) failed() (n int) {
 }
 
 // fetchTarget is a partition in a fetch request, with its state.
-type asked struct {
+type fetchTarget struct {
 	p *Partition
-	s *following
+	s *fetchState
 }
 
 // queries returns the partitions to fetch now, and the time at which the next delayed one is due (zero if none).
-func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next time.Time) {
+func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []fetchTarget, next time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	select {
@@ -242,16 +242,16 @@ func (f *fetcher) queries(now time.Time) (qs []FollowQuery, of []asked, next tim
 				next = s.until
 			}
 		default:
-			of = append(of, asked{p, s})
+			of = append(of, fetchTarget{p, s})
 		}
 	}
-	slices.SortFunc(of, func(a, b asked) int {
+	slices.SortFunc(of, func(a, b fetchTarget) int {
 		return comparePartitions(a.p, b.p)
 	})
 	if n := len(of); n > 0 {
 		// Rotate the order so that the first partitions cannot starve the rest by filling every response.
-		f.turn %= n
-		of = append(of[f.turn:n:n], of[:f.turn]...)
+		f.rotation %= n
+		of = append(of[f.rotation:n:n], of[:f.rotation]...)
 	}
 	kept := of[:0]
 	for _, a := range of {
@@ -274,14 +274,14 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	if awaitFlushes(ctx, of) {
 		return true // a flush may have failed, or a role changed
 	}
-	f.turn++
+	f.rotation++
 	fetching, interrupt := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		f.interruptForNewcomers(fetching, interrupt, next)
+		f.interruptOnChange(fetching, interrupt, next)
 	}()
-	answers, err := leader.Fetch(fetching, qs)
+	responses, err := leader.Fetch(fetching, qs)
 	interrupted := fetching.Err() != nil
 	interrupt()
 	<-done
@@ -291,8 +291,8 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 		}
 		return true
 	}
-	f.interval, f.trouble = 0, ""
-	f.take(ctx, leader, qs, of, answers)
+	f.interval, f.lastError = 0, ""
+	f.processResponse(ctx, leader, qs, of, responses)
 	return true
 }
 
@@ -315,7 +315,7 @@ func (f *fetcher) idle(ctx context.Context, next time.Time) {
 }
 
 // interruptOnChange cancels a long-polling fetch when the partition set changes or a partition's backoff ends.
-func (f *fetcher) interruptForNewcomers(ctx context.Context, interrupt func(), next time.Time) {
+func (f *fetcher) interruptOnChange(ctx context.Context, interrupt func(), next time.Time) {
 	var due <-chan time.Time
 	if !next.IsZero() {
 		timer := time.NewTimer(until(f.m.now(), next))
@@ -329,13 +329,13 @@ func (f *fetcher) interruptForNewcomers(ctx context.Context, interrupt func(), n
 	case <-f.wake:
 	}
 	// Partitions are usually added in bursts; coalesce them.
-	pause := time.NewTimer(max(time.Millisecond, newcomersInterval-time.Since(f.broken)))
+	pause := time.NewTimer(max(time.Millisecond, interruptInterval-time.Since(f.lastInterrupt)))
 	defer pause.Stop()
 	select {
 	case <-ctx.Done():
 		f.notify()
 	case <-pause.C:
-		f.broken = time.Now()
+		f.lastInterrupt = time.Now()
 		interrupt()
 	}
 }
@@ -345,8 +345,8 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return
 	}
-	if reason := err.Error(); reason != f.trouble {
-		f.trouble = reason
+	if reason := err.Error(); reason != f.lastError {
+		f.lastError = reason
 		f.m.o.Logger.Info("fetch from leader failed; retrying", "leader", f.key.leader, "cause", reason)
 	}
 	f.interval = backoff.Next(f.interval, firstBackoff, f.m.o.FetchBackoff)
@@ -354,37 +354,37 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 }
 
 // processResponse applies a fetch response to each partition.
-func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of []asked, answers []Followed) {
+func (f *fetcher) processResponse(ctx context.Context, leader Leader, qs []FollowQuery, of []fetchTarget, responses []Followed) {
 	index := make(map[kafka.TopicIDPartition]int, len(qs))
 	for i := range qs {
 		index[kafka.TopicIDPartition{TopicID: qs[i].TopicID, Partition: qs[i].Partition}] = i
 	}
-	type taking struct {
-		asked
+	type partitionResult struct {
+		fetchTarget
 		q    *FollowQuery
 		a    *Followed
 		step core.FollowStep
 		err  error
 	}
-	take := func(t *taking) { t.step, t.err = t.p.takeFollowed(*t.q, t.a) }
-	all := make([]taking, 0, len(answers))
-	var syncing []*taking // these start a leader epoch, which needs an fsync
-	for i := range answers {
-		a := &answers[i]
+	take := func(t *partitionResult) { t.step, t.err = t.p.applyFetched(*t.q, t.a) }
+	all := make([]partitionResult, 0, len(responses))
+	var syncing []*partitionResult // these start a leader epoch, which needs an fsync
+	for i := range responses {
+		a := &responses[i]
 		key := kafka.TopicIDPartition{TopicID: a.TopicID, Partition: a.Partition}
 		k, ok := index[key]
 		if !ok {
 			continue
 		}
 		delete(index, key) // ignore duplicates, so that each log has one writer
-		all = append(all, taking{asked: of[k], q: &qs[k], a: a})
+		all = append(all, partitionResult{fetchTarget: of[k], q: &qs[k], a: a})
 		if t := &all[len(all)-1]; len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch {
 			syncing = append(syncing, t)
 		} else {
 			take(t)
 		}
 	}
-	sideBySide(syncing, take)
+	forEachParallel(syncing, take)
 	throttled := 0
 	for _, t := range all {
 		if t.p.followerThrottled.Load() {
@@ -393,16 +393,16 @@ func (f *fetcher) take(ctx context.Context, leader Leader, qs []FollowQuery, of 
 		if t.step == core.FollowRange {
 			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
 		}
-		f.m.tellFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
-		f.settle(t.asked, t.step, t.err)
+		f.m.notifyFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
+		f.updateState(t.fetchTarget, t.step, t.err)
 		if t.step == core.FollowAppend {
 			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
 		}
 	}
-	f.m.followerRate.took(throttled, f.m.now())
+	f.m.followerRate.charge(throttled, f.m.now())
 }
 
-func (f *fetcher) setInSync(s *following, inSync bool) {
+func (f *fetcher) setInSync(s *fetchState, inSync bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s.inSync = inSync
@@ -410,10 +410,10 @@ func (f *fetcher) setInSync(s *following, inSync bool) {
 
 // awaitFlushes waits for the flushes that flush.messages requires, because the next fetch offset acknowledges all
 // appended records, including those from an earlier leader. The flushes run in parallel.
-func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
+func awaitFlushes(ctx context.Context, of []fetchTarget) (waited bool) {
 	var all []*Partition
 	for _, a := range of {
-		if a.p.flushesFollowed() {
+		if a.p.followerFlushPending() {
 			all = append(all, a.p)
 		}
 	}
@@ -431,7 +431,7 @@ func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
 		watches[i] = watch{kind: boundAny, waiter: woken}
 		p.wait.add(&watches[i])
 	}
-	for ctx.Err() == nil && slices.ContainsFunc(all, (*Partition).flushesFollowed) {
+	for ctx.Err() == nil && slices.ContainsFunc(all, (*Partition).followerFlushPending) {
 		select {
 		case <-woken:
 		case <-ctx.Done():
@@ -441,13 +441,13 @@ func awaitFlushes(ctx context.Context, of []asked) (waited bool) {
 }
 
 // followerFlushPending reports whether this is a follower with records awaiting a required flush.
-func (p *Partition) flushesFollowed() bool {
+func (p *Partition) followerFlushPending() bool {
 	pos := p.Positions()
 	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == core.RoleFollower
 }
 
 // updateState updates a partition's backoff after a response and logs any new error.
-func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
+func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	s := a.s
@@ -460,17 +460,17 @@ func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
 	case core.FollowFail:
 		s.stopped, s.failed = true, true
 	default:
-		s.pause, s.until, s.trouble = 0, time.Time{}, ""
+		s.pause, s.until, s.lastError = 0, time.Time{}, ""
 		return
 	}
 	reason := "unknown"
 	if err != nil {
 		reason = err.Error()
 	}
-	if reason == s.trouble {
+	if reason == s.lastError {
 		return
 	}
-	s.trouble = reason
+	s.lastError = reason
 	role, pos := a.p.Role(), a.p.Positions()
 	line := []any{"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset", pos.End, "cause", reason}
 	switch {
@@ -485,7 +485,7 @@ func (f *fetcher) settle(a asked, step core.FollowStep, err error) {
 
 // outOfRange handles OFFSET_OUT_OF_RANGE by comparing the local log with the leader's offset range.
 func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (core.FollowStep, error) {
-	latest, earliest, err := askRange(ctx, leader, q)
+	latest, earliest, err := fetchRange(ctx, leader, q)
 	if err != nil {
 		step := core.Follow(q.FollowPosition, q.FollowPosition, core.FollowAnswer{Err: err})
 		if step == core.FollowRange || step == core.FollowAppend {
@@ -493,12 +493,12 @@ func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, 
 		}
 		return step, err
 	}
-	return p.takeRange(q, latest, earliest)
+	return p.applyRange(q, latest, earliest)
 }
 
 // fetchRange returns the leader's log end offset and, unless that is below the fetch offset, its log start offset. -1
 // means unknown.
-func askRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earliest int64, err error) {
+func fetchRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earliest int64, err error) {
 	last, err := leader.Offset(ctx, q, core.LatestTimestamp)
 	if err != nil || last.Offset < q.FetchOffset {
 		return last.Offset, core.NoOffset, err
@@ -526,7 +526,7 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 }
 
 // applyFetched applies the leader's response to q, unless the fetch position has changed since.
-func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
+func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
 	now, ok := p.followQuery(p.Role().Leader)
 	if !ok {
 		return core.FollowIgnore, nil
@@ -546,7 +546,7 @@ func (p *Partition) takeFollowed(q FollowQuery, a *Followed) (step core.FollowSt
 
 // asFollower runs f under roleMu if the partition is still a follower in q's leader epoch. If f may truncate, set
 // truncates to wake all waiters.
-func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.FollowStep, error) {
+func (p *Partition) asFollower(q FollowQuery, truncates bool, f func() error) (core.FollowStep, error) {
 	p.roleMu.RLock()
 	role := p.role.Load()
 	if p.Err() != nil || role.Kind != core.RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
@@ -555,10 +555,10 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.Fo
 	}
 	err := f()
 	p.roleMu.RUnlock()
-	if cut {
+	if truncates {
 		p.wait.all()
 	} else {
-		p.moved()
+		p.wakeWaiters()
 	}
 	if err == nil {
 		return core.FollowAppend, nil
@@ -577,7 +577,7 @@ func (p *Partition) asFollower(q FollowQuery, cut bool, f func() error) (core.Fo
 // storeFollowed appends the leader's records. It rejects batches that do not continue the local log, with an error that
 // describes both sides.
 func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
-	err := appendCopied(p.log(), (*log.Log).AppendAsFollowerDeferred, a.Records, q.CurrentLeaderEpoch, a.LogStart)
+	err := appendReplicated(p.log(), (*log.Log).AppendAsFollowerDeferred, a.Records, q.CurrentLeaderEpoch, a.LogStart)
 	if err == nil {
 		return nil
 	}
@@ -592,7 +592,7 @@ func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
 
 // appendReplicated appends a source log's records using add. If l ends inside the first batch, l restarts at that
 // batch's base offset, provided that no data is lost: l is empty or entirely below the source's logStart.
-func appendCopied(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32, logStart int64) error {
+func appendReplicated(l *log.Log, add func(*log.Log, []byte, int32) (log.AppendInfo, error), records []byte, leaderEpoch int32, logStart int64) error {
 	_, err := add(l, records, leaderEpoch)
 	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
 		return err
@@ -678,20 +678,20 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 		v := p.log().View()
 		pos, epochs := positionsOf(v), v.Epochs
 		v.Release()
-		cut := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
-		p.m.tellFollow(FollowEvent{Partition: p, Answer: core.FollowAnswer{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Cut: &cut})
-		p.tellCut(q, pos, cut.To, diverging)
-		return p.log().TruncateTo(cut.To, "the leader's history differs")
+		truncation := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
+		p.m.notifyFollow(FollowEvent{Partition: p, Answer: core.FollowAnswer{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Cut: &truncation})
+		p.logTruncation(q, pos, truncation.To, diverging)
+		return p.log().TruncateTo(truncation.To, "the leader's history differs")
 	})
 }
 
 // logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
 // and happens only after an unclean election or disk loss.
-func (p *Partition) tellCut(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
+func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
 	if to >= pos.End {
 		return
 	}
-	p.m.events.offsetsCut(pos, to)
+	p.m.events.countTruncation(pos, to)
 	line := []any{"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch, "from", pos.End, "to", to,
 		"highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch, "leadersEpoch", leader.Epoch, "leadersEndOffset", leader.Offset,
 		"cause", "the leader's history differs"}
@@ -703,13 +703,13 @@ func (p *Partition) tellCut(q FollowQuery, pos core.Positions, to int64, leader 
 }
 
 // applyRange truncates or resets the log to fit the leader's offset range after OFFSET_OUT_OF_RANGE.
-func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
+func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
 	var wait error
 	step, err := p.asFollower(q, true, func() error {
 		pos := p.Positions()
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
-			p.m.events.offsetsCut(pos, to)
+			p.m.events.countTruncation(pos, to)
 			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.log().TruncateTo(to, "the leader's log ends earlier")
@@ -719,7 +719,7 @@ func (p *Partition) takeRange(q FollowQuery, latest, earliest int64) (core.Follo
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
 		case core.RangeUnknown:
 			wait = errRangeUnknown
-		case core.RangeGoOn:
+		case core.RangeContinue:
 			wait = errInRange
 		}
 		return nil

@@ -19,45 +19,45 @@ import (
 )
 
 // fakeLeader is broker 2's endpoint for an in-process leader. It records the requests.
-type nextDoor struct {
+type fakeLeader struct {
 	leader *node
 
-	mu    sync.Mutex
-	asked []string
+	mu        sync.Mutex
+	requested []string
 	// tamper, if set, modifies each response.
-	spoil func(q FollowQuery, a *Followed)
+	tamper func(q FollowQuery, a *Followed)
 	// down, if not nil, is the error of every request.
 	down error
 	// unknownOffsets makes every offset lookup return -1.
-	clueless bool
+	unknownOffsets bool
 	// most limits a response's bytes; 0 is unlimited.
 	most int
 	// interrupted counts canceled fetches.
 	interrupted int
 }
 
-func (l *nextDoor) Close() {}
+func (l *fakeLeader) Close() {}
 
-func (l *nextDoor) refuse() error {
+func (l *fakeLeader) failure() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.down
 }
 
-func (l *nextDoor) setDown(err error) {
+func (l *fakeLeader) setDown(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down = err
 }
 
-func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
-	if err := l.refuse(); err != nil {
+func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+	if err := l.failure(); err != nil {
 		return nil, err
 	}
 	req := FetchRequest{ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MinBytes: 1, MaxBytes: 10 << 20, MaxWait: 500 * time.Millisecond}
 	l.mu.Lock()
-	for _, q := range asked {
-		l.asked = append(l.asked, fmt.Sprintf("fetch(%d,%d)", q.FetchOffset, q.LastFetchedEpoch))
+	for _, q := range requested {
+		l.requested = append(l.requested, fmt.Sprintf("fetch(%d,%d)", q.FetchOffset, q.LastFetchedEpoch))
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: 1 << 20})
 	}
@@ -75,7 +75,7 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -85,8 +85,8 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 			a.Records = records
 		}
 		l.mu.Lock()
-		if l.spoil != nil {
-			l.spoil(asked[i], &a)
+		if l.tamper != nil {
+			l.tamper(requested[i], &a)
 		}
 		l.mu.Unlock()
 		out = append(out, a)
@@ -94,15 +94,15 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	return out, ctx.Err()
 }
 
-func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
-	if err := l.refuse(); err != nil {
+func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+	if err := l.failure(); err != nil {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
 	}
 	l.mu.Lock()
-	l.asked = append(l.asked, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
-	clueless := l.clueless
+	l.requested = append(l.requested, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
+	unknownOffsets := l.unknownOffsets
 	l.mu.Unlock()
-	if clueless {
+	if unknownOffsets {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 	}
 	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9, Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
@@ -110,24 +110,24 @@ func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (co
 	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
 }
 
-func (l *nextDoor) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
+func (l *fakeLeader) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
 	return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 }
 
-func (l *nextDoor) exchange() string {
+func (l *fakeLeader) exchange() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return strings.Join(slices.Compact(slices.Clone(l.asked)), " ")
+	return strings.Join(slices.Compact(slices.Clone(l.requested)), " ")
 }
 
 // pair is a leader, broker 1, and a follower, broker 2, of topic t, each with its own metadata. Inside a synctest bubble.
 type pair struct {
 	l, f *node
-	line *nextDoor
+	line *fakeLeader
 }
 
 func newPair(t *testing.T) *pair {
-	p := &pair{line: &nextDoor{}}
+	p := &pair{line: &fakeLeader{}}
 	p.l = newNode(t)
 	p.line.leader = p.l
 	p.f = newNode(t, func(o *Options) {
@@ -140,13 +140,13 @@ func newPair(t *testing.T) *pair {
 }
 
 // epochEntry is a leader epoch and its start offset.
-type reign struct {
+type epochEntry struct {
 	epoch int32
 	start int64
 }
 
 // history builds a log with the given epochs by making the node leader in each.
-func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
+func (n *node) history(id int32, logStart, end int64, entries ...epochEntry) {
 	n.t.Helper()
 	n.create("t", 1, id, 3-id)
 	p := n.partition("t")
@@ -155,13 +155,13 @@ func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 			n.t.Fatal(err)
 		}
 	}
-	for i, r := range reigns {
+	for i, r := range entries {
 		for p.Role().LeaderEpoch < r.epoch {
 			n.elect("t", id)
 		}
 		next := end
-		if i+1 < len(reigns) {
-			next = reigns[i+1].start
+		if i+1 < len(entries) {
+			next = entries[i+1].start
 		}
 		// Both nodes write identical records within an epoch, as if from one leader.
 		for at := p.Positions().End; at < next; at++ {
@@ -226,22 +226,22 @@ func (p *pair) same(t *testing.T) {
 func TestTruncationVectors(t *testing.T) {
 	for _, v := range []struct {
 		id              string
-		f               []reign
+		f               []epochEntry
 		fEnd            int64
-		l               []reign
+		l               []epochEntry
 		lStart, lEnd    int64
 		exchange        string
 		neverTruncating bool
 	}{
-		{"T1", []reign{{0, 0}}, 10, []reign{{0, 0}, {1, 10}}, 0, 12, "fetch(10,0)", true},
-		{"T2", []reign{{0, 0}}, 2, []reign{{0, 0}, {1, 1}}, 0, 2, "fetch(2,0) fetch(1,0)", false},
-		{"T3", []reign{{1, 0}, {3, 20}}, 30, []reign{{1, 0}, {2, 15}, {4, 28}}, 0, 40, "fetch(30,3) fetch(20,1) fetch(15,1)", false},
-		{"T4", []reign{{1, 0}, {3, 20}}, 30, []reign{{5, 100}}, 100, 250, "fetch(30,3) latest earliest fetch(100,-1)", true},
-		{"T6", []reign{{3, 0}}, 120, []reign{{3, 0}}, 0, 90, "fetch(120,3) fetch(90,3)", false},
-		{"T7", []reign{{7, 0}, {8, 100}}, 100, []reign{{7, 0}, {9, 100}}, 0, 150, "fetch(100,8) fetch(100,7)", true},
-		{"T8", []reign{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []reign{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
+		{"T1", []epochEntry{{0, 0}}, 10, []epochEntry{{0, 0}, {1, 10}}, 0, 12, "fetch(10,0)", true},
+		{"T2", []epochEntry{{0, 0}}, 2, []epochEntry{{0, 0}, {1, 1}}, 0, 2, "fetch(2,0) fetch(1,0)", false},
+		{"T3", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 0, 40, "fetch(30,3) fetch(20,1) fetch(15,1)", false},
+		{"T4", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{5, 100}}, 100, 250, "fetch(30,3) latest earliest fetch(100,-1)", true},
+		{"T6", []epochEntry{{3, 0}}, 120, []epochEntry{{3, 0}}, 0, 90, "fetch(120,3) fetch(90,3)", false},
+		{"T7", []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 0, 150, "fetch(100,8) fetch(100,7)", true},
+		{"T8", []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
 			"fetch(50,8) fetch(40,6) fetch(30,4) fetch(20,2) fetch(10,0) fetch(5,0)", false},
-		{"T9", []reign{{1, 0}, {4, 10}, {5, 20}}, 25, []reign{{1, 0}, {6, 12}}, 0, 30, "fetch(25,5) fetch(10,1)", false},
+		{"T9", []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 0, 30, "fetch(25,5) fetch(10,1)", false},
 	} {
 		t.Run(v.id, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -256,8 +256,8 @@ func TestTruncationVectors(t *testing.T) {
 				if !strings.HasPrefix(got+" ", v.exchange+" ") {
 					t.Errorf("asked: %s\n want: %s ...", got, v.exchange)
 				}
-				if said := strings.Contains(p.f.logs.String(), "truncating"); said == v.neverTruncating {
-					t.Errorf("a truncation is told: %v\n%s", said, p.f.logs)
+				if logged := strings.Contains(p.f.logs.String(), "truncating"); logged == v.neverTruncating {
+					t.Errorf("a truncation is told: %v\n%s", logged, p.f.logs)
 				}
 			})
 		})
@@ -332,7 +332,7 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
 		damage := 2
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 && damage > 0 {
 				damage--
 				a.Records[len(a.Records)-1] ^= 0xff
@@ -342,7 +342,7 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 			t.Fatalf("damaged twice on the way: %v", r.Err)
 		}
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 {
 				record.Batch(a.Records).SetBaseOffset(1) // overlaps existing offsets
 			}
@@ -357,13 +357,13 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 		if p.f.m.Stats().Failed != 1 {
 			t.Errorf("%d partitions have failed", p.f.m.Stats().Failed)
 		}
-		for _, said := range []string{"replication failed", "fetched from offset 3", "1-2 epoch 0"} {
-			if !strings.Contains(p.f.logs.String(), said) {
-				t.Errorf("not said: %q\n%s", said, p.f.logs)
+		for _, logged := range []string{"replication failed", "fetched from offset 3", "1-2 epoch 0"} {
+			if !strings.Contains(p.f.logs.String(), logged) {
+				t.Errorf("not said: %q\n%s", logged, p.f.logs)
 			}
 		}
 		p.line.mu.Lock()
-		p.line.spoil = nil
+		p.line.tamper = nil
 		p.line.mu.Unlock()
 		p.l.elect("t", 1)
 		p.f.elect("t", 1)
@@ -383,7 +383,7 @@ func TestFollowerDropsNewerEpochBatches(t *testing.T) {
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 {
 				record.Batch(a.Records).SetPartitionLeaderEpoch(1)
 			}
@@ -430,11 +430,11 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		p.l.create("t", 1, 1, 2)
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
-		refused := 0
+		rejected := 0
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
-			if refused < 10_000 { // bounds a busy loop
-				refused++
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
+			if rejected < 10_000 { // bounds a busy loop
+				rejected++
 				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: core.FollowAnswer{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
 			}
 		}
@@ -443,10 +443,10 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		<-d.Done()
 		settle(10 * time.Second)
 		p.line.mu.Lock()
-		if refused < 5 || refused > 30 {
-			t.Errorf("asked %d times in ten seconds", refused)
+		if rejected < 5 || rejected > 30 {
+			t.Errorf("asked %d times in ten seconds", rejected)
 		}
-		p.line.spoil = nil
+		p.line.tamper = nil
 		p.line.mu.Unlock()
 		settle(3 * time.Second)
 		p.same(t)
@@ -489,14 +489,14 @@ func TestResponseOfAnEarlierEpochIsNotStored(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
+		response := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
 		p.f.elect("t", 1)
 		for what, do := range map[string]func() (core.FollowStep, error){
-			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &answer) },
+			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &response) },
 			"truncate": func() (core.FollowStep, error) {
 				return follower.truncateFollowed(q, core.OffsetAndEpoch{Offset: 0, Epoch: 0})
 			},
-			"range": func() (core.FollowStep, error) { return follower.takeRange(q, 100, 50) },
+			"range": func() (core.FollowStep, error) { return follower.applyRange(q, 100, 50) },
 		} {
 			if step, err := do(); step != core.FollowIgnore || err != nil || follower.Positions().End != 0 {
 				t.Errorf("%s: step %v, %v, positions %+v", what, step, err, follower.Positions())
@@ -510,7 +510,7 @@ func TestResponseOfAnEarlierEpochIsNotStored(t *testing.T) {
 func TestAFollowerThatEndsInsideTheLeadersFirstBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.f.history(2, 0, 3, reign{0, 0})
+		p.f.history(2, 0, 3, epochEntry{0, 0})
 		p.l.create("t", 1, 1, 2)
 		p.l.setISR("t", 1)
 		p.l.reach(1, 2)

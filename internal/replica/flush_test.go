@@ -134,7 +134,7 @@ func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 func TestFollowerReportsOnlyFlushedRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, f := newFlushingNode(t, 1, 2)
-		line := &nextDoor{leader: newNode(t)}
+		line := &fakeLeader{leader: newNode(t)}
 		n.m.o.Leader = func(int32) Leader { return line }
 		goOn := make(chan struct{})
 		f.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0/00000000000000000000.log", Before: func() { <-goOn }})

@@ -30,7 +30,7 @@ func (n *node) reopen(before func(), with ...func(*Options)) {
 }
 
 // truncations returns the node's logged truncations, as from->to.
-func (n *node) cuts() (all []string) {
+func (n *node) truncations() (all []string) {
 	for _, line := range strings.Split(n.logs.String(), "\n") {
 		from, to, leader := 0, 0, ""
 		at := strings.Index(line, " from=")
@@ -51,7 +51,7 @@ func (n *node) cuts() (all []string) {
 }
 
 // crafted replicates between a follower and a leader with the given epochs until their logs match.
-func crafted(t *testing.T, f []reign, fEnd int64, l []reign, lEnd int64, check func(p *pair)) {
+func crafted(t *testing.T, f []epochEntry, fEnd int64, l []epochEntry, lEnd int64, check func(p *pair)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -70,8 +70,8 @@ func crafted(t *testing.T, f []reign, fEnd int64, l []reign, lEnd int64, check f
 func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.l.history(1, 0, 80, reign{0, 0}, reign{3, 50})
-		p.f.history(2, 0, 70, reign{0, 0}, reign{2, 50})
+		p.l.history(1, 0, 80, epochEntry{0, 0}, epochEntry{3, 50})
+		p.f.history(2, 0, 70, epochEntry{0, 0}, epochEntry{2, 50})
 		p.l.reopen(func() {
 			if err := p.l.fs.Remove("/data/t-0/" + epoch.CheckpointName); err != nil {
 				t.Fatal(err)
@@ -81,7 +81,7 @@ func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 		p.f.reach(1, 4)
 		settle(5 * time.Second)
 		p.same(t)
-		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"70->50"}) {
+		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"70->50"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
 		}
 	})
@@ -91,8 +91,8 @@ func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.l.history(1, 0, 10, reign{0, 0})
-		p.f.history(2, 0, 10, reign{0, 0})
+		p.l.history(1, 0, 10, epochEntry{0, 0})
+		p.f.history(2, 0, 10, epochEntry{0, 0})
 		p.f.reopen(func() {
 			if err := vfs.WriteFileAtomic(p.f.fs, "/data/replication-offset-checkpoint", []byte("0\n1\nt 0 7\n")); err != nil {
 				t.Fatal(err)
@@ -112,16 +112,16 @@ func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 		if strings.Contains(p.f.logs.String(), "truncat") {
 			t.Errorf("something was cut:\n%s", p.f.logs)
 		}
-		if asked := p.line.exchange(); !strings.HasPrefix(asked, "fetch(10,0)") {
-			t.Errorf("asked: %s", asked)
+		if requested := p.line.exchange(); !strings.HasPrefix(requested, "fetch(10,0)") {
+			t.Errorf("asked: %s", requested)
 		}
 	})
 }
 
 // E-049, T3: a follower truncates to 20 and then 15, logs the offsets and epochs, and then matches the leader.
 func TestE049_two_truncations(t *testing.T) {
-	crafted(t, []reign{{1, 0}, {3, 20}}, 30, []reign{{1, 0}, {2, 15}, {4, 28}}, 40, func(p *pair) {
-		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"30->20", "20->15"}) {
+	crafted(t, []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 40, func(p *pair) {
+		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"30->20", "20->15"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
 		}
 	})
@@ -129,8 +129,8 @@ func TestE049_two_truncations(t *testing.T) {
 
 // E-050, T7: the follower's empty epoch is removed from its checkpoint, and no records are truncated.
 func TestE050_an_empty_epoch_vanishes(t *testing.T) {
-	crafted(t, []reign{{7, 0}, {8, 100}}, 100, []reign{{7, 0}, {9, 100}}, 150, func(p *pair) {
-		if cuts := p.f.cuts(); len(cuts) > 0 {
+	crafted(t, []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 150, func(p *pair) {
+		if cuts := p.f.truncations(); len(cuts) > 0 {
 			t.Errorf("cuts: %v", cuts)
 		}
 		held, err := vfs.ReadFile(p.f.fs, "/data/t-0/"+epoch.CheckpointName)
@@ -142,8 +142,8 @@ func TestE050_an_empty_epoch_vanishes(t *testing.T) {
 
 // E-051, T8: with interleaved epochs, the follower truncates five times and then matches the leader.
 func TestE051_five_truncations(t *testing.T) {
-	crafted(t, []reign{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []reign{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
-		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"50->40", "40->30", "30->20", "20->10", "10->5"}) {
+	crafted(t, []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
+		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"50->40", "40->30", "30->20", "20->10", "10->5"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
 		}
 	})
@@ -151,8 +151,8 @@ func TestE051_five_truncations(t *testing.T) {
 
 // E-052, T9: if epoch 1 ends at 12 on the leader and at 10 on the follower, the follower truncates to 10.
 func TestE052_the_lower_end_counts(t *testing.T) {
-	crafted(t, []reign{{1, 0}, {4, 10}, {5, 20}}, 25, []reign{{1, 0}, {6, 12}}, 30, func(p *pair) {
-		if cuts := p.f.cuts(); !slices.Equal(cuts, []string{"25->10"}) {
+	crafted(t, []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 30, func(p *pair) {
+		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"25->10"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
 		}
 	})
@@ -163,8 +163,8 @@ func TestE052_the_lower_end_counts(t *testing.T) {
 func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.l.history(1, 100, 250, reign{5, 100})
-		p.f.history(2, 0, 30, reign{1, 0}, reign{3, 20})
+		p.l.history(1, 100, 250, epochEntry{5, 100})
+		p.f.history(2, 0, 30, epochEntry{1, 0}, epochEntry{3, 20})
 		p.l.reach(1, 20)
 		p.f.reach(1, 20)
 		settle(5 * time.Second)
@@ -179,10 +179,10 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 }
 
 // tamperNext applies f to responses with records for as long as f returns true.
-func (l *nextDoor) spoilNext(f func(a *Followed) bool) {
+func (l *fakeLeader) tamperNext(f func(a *Followed) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.spoil = func(_ FollowQuery, a *Followed) {
+	l.tamper = func(_ FollowQuery, a *Followed) {
 		if len(a.Records) > 0 && f != nil && !f(a) {
 			f = nil
 		}
@@ -205,13 +205,13 @@ func chain(at ...[2]int64) (all []byte) {
 func TestE061_batches_of_a_later_epoch_are_left(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.l.history(1, 0, 100, reign{5, 0})
-		p.f.history(2, 0, 100, reign{5, 0})
+		p.l.history(1, 0, 100, epochEntry{5, 0})
+		p.f.history(2, 0, 100, epochEntry{5, 0})
 		p.line.setDown(errors.New("not yet"))
 		p.l.elect("t", 1)
 		p.f.elect("t", 1)
 		e := int64(p.f.partition("t").Role().LeaderEpoch)
-		p.line.spoilNext(func(a *Followed) bool {
+		p.line.tamperNext(func(a *Followed) bool {
 			a.Records = chain([2]int64{100, e}, [2]int64{110, e}, [2]int64{120, e + 1})
 			p.line.down = errors.New("has said what it had to say")
 			return false
@@ -239,7 +239,7 @@ func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 			n.create("other", 1, 1, 2)
 		}
 		settle(time.Second)
-		p.line.spoilNext(func(a *Followed) bool {
+		p.line.tamperNext(func(a *Followed) bool {
 			if a.TopicID != topicID("t") {
 				return true
 			}
@@ -261,7 +261,7 @@ func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 		if end := p.f.partition("other").Positions().End; end != 5 {
 			t.Errorf("the other partition ends at %d", end)
 		}
-		p.line.spoilNext(nil)
+		p.line.tamperNext(nil)
 		p.l.elect("t", 1)
 		p.f.elect("t", 1)
 		settle(3 * time.Second)
@@ -280,7 +280,7 @@ func TestE063_a_bad_crc_is_refetched(t *testing.T) {
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
 		bad := 0
-		p.line.spoilNext(func(a *Followed) bool {
+		p.line.tamperNext(func(a *Followed) bool {
 			bad++
 			a.Records[len(a.Records)-1] ^= 0xff
 			return true
@@ -290,15 +290,15 @@ func TestE063_a_bad_crc_is_refetched(t *testing.T) {
 		}
 		settle(10 * time.Second)
 		p.line.mu.Lock()
-		asked := bad
+		requested := bad
 		p.line.mu.Unlock()
-		if asked < 8 || asked > 20 {
-			t.Errorf("asked %d times in ten seconds: want a pause that grows to a second", asked)
+		if requested < 8 || requested > 20 {
+			t.Errorf("asked %d times in ten seconds: want a pause that grows to a second", requested)
 		}
 		if pos := p.f.partition("t").Positions(); pos.End != 0 || p.f.m.Stats().Failed != 0 {
 			t.Errorf("the follower: %+v, %d failed", pos, p.f.m.Stats().Failed)
 		}
-		p.line.spoilNext(nil)
+		p.line.tamperNext(nil)
 		settle(3 * time.Second)
 		p.same(t)
 	})
@@ -316,22 +316,22 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 		p.l.create("t", 1, 1, 2)
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
-		refused := 0
+		rejected := 0
 		for i := range 30 {
 			if i%3 == 1 {
 				fault.Add(vfs.Rule{Kind: vfs.OpWrite, Name: "t-0/00000000000000000000.log", Panic: true, Short: []int{0, 60, len(stamped(7, 0))}[i/3%3]})
 			}
 			if r := p.l.produce("t", stamped(7, int64(1000*i))); r.Err != nil {
-				refused++
+				rejected++
 			}
 			fault.Clear()
 			// Check now, as a crash would: the next append would overwrite any leftover bytes.
-			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-refused)*len(stamped(7, 0)) {
-				t.Fatalf("after %d appends, of which %d were refused, the segment has %d bytes: %v", i+1, refused, len(held), err)
+			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-rejected)*len(stamped(7, 0)) {
+				t.Fatalf("after %d appends, of which %d were refused, the segment has %d bytes: %v", i+1, rejected, len(held), err)
 			}
 		}
-		if refused != 10 {
-			t.Errorf("%d of 30 appends were refused, want 10", refused)
+		if rejected != 10 {
+			t.Errorf("%d of 30 appends were refused, want 10", rejected)
 		}
 		settle(2 * time.Second)
 		p.same(t)
@@ -351,8 +351,8 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 // log.
 func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 	for name, c := range map[string]struct {
-		send [][2]int64
-		said []string
+		send   [][2]int64
+		logged []string
 	}{
 		"epoch":  {[][2]int64{{10, 2}, {20, 1}}, []string{"leader sent", "10-19 epoch 2", "20-29 epoch 1", "end offset 10", "2:0"}},
 		"offset": {[][2]int64{{10, 2}, {15, 2}}, []string{"leader sent", "10-19 epoch 2", "15-24 epoch 2", "end offset 10", "high watermark"}},
@@ -361,9 +361,9 @@ func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPair(t)
-				p.l.history(1, 0, 10, reign{2, 0})
-				p.f.history(2, 0, 10, reign{2, 0})
-				p.line.spoilNext(func(a *Followed) bool { a.Records = chain(c.send...); return true })
+				p.l.history(1, 0, 10, epochEntry{2, 0})
+				p.f.history(2, 0, 10, epochEntry{2, 0})
+				p.line.tamperNext(func(a *Followed) bool { a.Records = chain(c.send...); return true })
 				p.l.reach(1, 4)
 				p.f.reach(1, 4)
 				if r := p.l.produceAcks("t", 1, stamped(1, 1)); r.Err != nil {
@@ -373,9 +373,9 @@ func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 				if n := p.f.m.Stats().Failed; n != 1 || p.f.partition("t").Positions().End != 10 {
 					t.Errorf("%d failed, %+v", n, p.f.partition("t").Positions())
 				}
-				for _, said := range append(c.said, "replication failed") {
-					if !strings.Contains(p.f.logs.String(), said) {
-						t.Errorf("not said: %q\n%s", said, p.f.logs)
+				for _, logged := range append(c.logged, "replication failed") {
+					if !strings.Contains(p.f.logs.String(), logged) {
+						t.Errorf("not said: %q\n%s", logged, p.f.logs)
 					}
 				}
 			})
@@ -427,8 +427,8 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 
 // E-027: a follower shows a consumer nothing above its own high watermark, though it has more.
 func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
-	crafted(t, []reign{{0, 0}}, 10, []reign{{0, 0}}, 10, func(p *pair) {
-		p.line.spoilNext(func(*Followed) bool {
+	crafted(t, []epochEntry{{0, 0}}, 10, []epochEntry{{0, 0}}, 10, func(p *pair) {
+		p.line.tamperNext(func(*Followed) bool {
 			p.line.down = errors.New("the next answer would bring the high watermark")
 			return false
 		})
@@ -442,7 +442,7 @@ func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
 
 // E-056: DeleteRecords completes only after the follower has adopted the leader's log start offset.
 func TestE056_a_follower_takes_the_log_start(t *testing.T) {
-	crafted(t, []reign{{0, 0}}, 80, []reign{{0, 0}}, 80, func(p *pair) {
+	crafted(t, []epochEntry{{0, 0}}, 80, []epochEntry{{0, 0}}, 80, func(p *pair) {
 		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 || pos.LogStart != 50 {
 			t.Errorf("%+v, the follower has %+v", r, pos)
 		}
@@ -453,9 +453,9 @@ func TestE056_a_follower_takes_the_log_start(t *testing.T) {
 func TestE064_a_diverging_response_only_truncates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.l.history(1, 0, 80, reign{0, 0}, reign{3, 50})
-		p.f.history(2, 0, 70, reign{0, 0}, reign{2, 50})
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.l.history(1, 0, 80, epochEntry{0, 0}, epochEntry{3, 50})
+		p.f.history(2, 0, 70, epochEntry{0, 0}, epochEntry{2, 50})
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			a.HighWatermark, a.LogStart, p.line.down = 40, 30, errors.New("one answer is all")
 		}
 		p.l.reach(1, 4)
@@ -470,15 +470,15 @@ func TestE064_a_diverging_response_only_truncates(t *testing.T) {
 // E-065: an out-of-range follower that gets -1 as the leader's end offset does not truncate, and retries about once a
 // second.
 func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
-	crafted(t, []reign{{0, 0}}, 20, []reign{{0, 0}}, 20, func(p *pair) {
+	crafted(t, []epochEntry{{0, 0}}, 20, []epochEntry{{0, 0}}, 20, func(p *pair) {
 		p.line.mu.Lock()
-		p.line.clueless = true
-		p.line.spoil = func(_ FollowQuery, a *Followed) { a.Err = &core.OffsetOutOfRangeError{} }
+		p.line.unknownOffsets = true
+		p.line.tamper = func(_ FollowQuery, a *Followed) { a.Err = &core.OffsetOutOfRangeError{} }
 		p.line.mu.Unlock()
 		settle(20 * time.Second)
-		asked := strings.Count(p.line.exchange(), "latest")
-		if pos := p.f.partition("t").Positions(); pos.End != 20 || pos.LogStart != 0 || p.f.m.Stats().Failed != 0 || asked < 8 || asked > 25 {
-			t.Errorf("%+v after %d questions", pos, asked)
+		requested := strings.Count(p.line.exchange(), "latest")
+		if pos := p.f.partition("t").Positions(); pos.End != 20 || pos.LogStart != 0 || p.f.m.Stats().Failed != 0 || requested < 8 || requested > 25 {
+			t.Errorf("%+v after %d questions", pos, requested)
 		}
 	})
 }
@@ -504,8 +504,8 @@ func TestPartitionedLeader(t *testing.T) {
 		<-waiting.Done()
 		settle(time.Second)
 		p.same(t)
-		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.CutUncommitted != 7 || !slices.Equal(old.cuts(), []string{"7->0"}) {
-			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.cuts(), counts)
+		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.CutUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
+			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.truncations(), counts)
 		}
 	})
 }

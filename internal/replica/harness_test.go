@@ -261,10 +261,10 @@ func (n *node) fetch(req FetchRequest) string {
 	n.t.Helper()
 	res := n.m.Fetch(context.Background(), req)
 	defer res.Release()
-	return n.say(&res.Partitions[0])
+	return n.format(&res.Partitions[0])
 }
 
-func (n *node) say(f *FetchedPartition) string {
+func (n *node) format(f *FetchedPartition) string {
 	n.t.Helper()
 	if f.Err != nil {
 		if f.HighWatermark != -1 || f.LastStableOffset != -1 || f.LogStartOffset != -1 {

@@ -12,7 +12,7 @@ import (
 type Leader interface {
 	// Fetch long-polls for records at the given positions, in order. Unchanged partitions may be omitted. The error
 	// applies to the whole request. Records are valid until the next call. Canceling ctx abandons the request.
-	Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error)
+	Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error)
 	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
 	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).
 	Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error)

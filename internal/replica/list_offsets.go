@@ -51,7 +51,7 @@ func (m *Manager) ListOffsets(req ListOffsetsRequest) []ListedOffset {
 			if err == nil {
 				q := core.OffsetQuery{Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, Isolation: req.Isolation}
 				out[i].TimestampAndOffset, err = p.ListOffset(q)
-				m.tellEpoch("ListOffsets", req.ReplicaID, err)
+				m.logEpochError("ListOffsets", req.ReplicaID, err)
 			}
 			out[i].Err = err
 		}
@@ -107,7 +107,7 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 		p, err := m.Partition(q.Topic, q.Partition)
 		if err == nil {
 			out[i].OffsetAndEpoch, err = p.OffsetForLeaderEpoch(q.CurrentLeaderEpoch, q.LeaderEpoch)
-			m.tellEpoch("OffsetForLeaderEpoch", core.ConsumerID, err)
+			m.logEpochError("OffsetForLeaderEpoch", core.ConsumerID, err)
 		}
 		out[i].Err = err
 	}
@@ -116,11 +116,11 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 
 // OffsetForLeaderEpoch returns the end of the requested epoch in the leader's log. current is the client's current
 // leader epoch, or -1.
-func (p *Partition) OffsetForLeaderEpoch(current, asked int32) (core.OffsetAndEpoch, error) {
+func (p *Partition) OffsetForLeaderEpoch(current, requested int32) (core.OffsetAndEpoch, error) {
 	if err := p.Err(); err != nil {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	return role.EndOffsetForEpoch(current, asked, positionsOf(v), v.Epochs)
+	return role.EndOffsetForEpoch(current, requested, positionsOf(v), v.Epochs)
 }

@@ -21,10 +21,10 @@ func (m *Manager) Local() Leader { return localLeader{m} }
 func (l localLeader) Close() {}
 
 // Fetch implements Leader.
-func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
-	most := l.m.moveRate.most(localMaxBytes)
+func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+	most := l.m.moveRate.limit(localMaxBytes)
 	req := FetchRequest{ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
-	for _, q := range asked {
+	for _, q := range requested {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: most})
 	}
@@ -36,7 +36,7 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)

@@ -36,24 +36,24 @@ type move struct {
 	cancel context.CancelCauseFunc // aborts the move
 	done   chan struct{}
 
-	reported bool   // the assignment to dest was sent to the controller
-	trouble  string // last logged error
+	reported  bool   // the assignment to dest was sent to the controller
+	lastError string // last logged error
 }
 
 // moves tracks the running moves, and the preferred directories of partitions that are not hosted yet.
 type moves struct {
-	mu      sync.Mutex
-	all     map[*Partition]*move
-	wishes  map[kafka.TopicPartition]string
-	slots   chan struct{}
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-	ended   bool
+	mu            sync.Mutex
+	all           map[*Partition]*move
+	preferredDirs map[kafka.TopicPartition]string
+	slots         chan struct{}
+	ctx           context.Context
+	cancel        context.CancelFunc
+	running       sync.WaitGroup
+	ended         bool
 }
 
 func newMoves(threads int) *moves {
-	s := &moves{all: map[*Partition]*move{}, wishes: map[kafka.TopicPartition]string{}, slots: make(chan struct{}, threads)}
+	s := &moves{all: map[*Partition]*move{}, preferredDirs: map[kafka.TopicPartition]string{}, slots: make(chan struct{}, threads)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -78,7 +78,7 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	switch {
 	case errors.Is(err, core.ErrNotLeaderOrFollower):
 		m.moves.mu.Lock()
-		m.moves.wishes[tp] = path
+		m.moves.preferredDirs[tp] = path
 		m.moves.mu.Unlock()
 		return ErrReplicaNotHere
 	case err != nil:
@@ -136,7 +136,7 @@ func (m *Manager) beginMove(p *Partition, path string) {
 		defer cancel(nil)
 		// On shutdown, keep the future replica so that the move resumes after a restart.
 		if cause := mv.run(ctx); cause != nil && m.moves.ctx.Err() == nil {
-			mv.giveUp(cause)
+			mv.abort(cause)
 		}
 		m.moves.mu.Lock()
 		defer m.moves.mu.Unlock()
@@ -147,7 +147,7 @@ func (m *Manager) beginMove(p *Partition, path string) {
 // resumeMoves resumes moves interrupted by a restart and starts those requested before the replica existed.
 func (m *Manager) resumeMoves(changed []assignment) {
 	m.moves.mu.Lock()
-	none := len(m.moves.wishes) == 0
+	none := len(m.moves.preferredDirs) == 0
 	m.moves.mu.Unlock()
 	if futures := m.o.Dirs.Futures(); none && len(futures) == 0 {
 		return
@@ -159,8 +159,8 @@ func (m *Manager) resumeMoves(changed []assignment) {
 		}
 		tp := kafka.TopicPartition{Topic: p.topic, Partition: p.id}
 		m.moves.mu.Lock()
-		wish, wished := m.moves.wishes[tp]
-		delete(m.moves.wishes, tp)
+		preferredDir, hasPreferred := m.moves.preferredDirs[tp]
+		delete(m.moves.preferredDirs, tp)
 		running := m.moves.all[p] != nil
 		m.moves.mu.Unlock()
 		if running {
@@ -170,12 +170,12 @@ func (m *Manager) resumeMoves(changed []assignment) {
 			path := l.LogDir()
 			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(), "to", path)
 			m.beginMove(p, path)
-		} else if wished && wish != p.directory() {
-			if _, err := m.o.Dirs.CreateFuture(tp, wish, p.Positions().LogStart); err != nil {
-				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id, "to", wish, "cause", err)
+		} else if hasPreferred && preferredDir != p.directory() {
+			if _, err := m.o.Dirs.CreateFuture(tp, preferredDir, p.Positions().LogStart); err != nil {
+				m.o.Logger.Warn("failed to create future replica", "topic", p.topic, "partition", p.id, "to", preferredDir, "cause", err)
 				continue
 			}
-			m.beginMove(p, wish)
+			m.beginMove(p, preferredDir)
 		}
 	}
 }
@@ -189,19 +189,19 @@ func (m *Manager) endMove(p *Partition, cause string) {
 }
 
 // abort deletes the future replica and reverts the directory assignment.
-func (mv *move) giveUp(cause error) {
+func (mv *move) abort(cause error) {
 	m, p := mv.m, mv.p
 	m.o.Logger.Info("log directory move aborted", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
 	if err := m.o.Dirs.DropFuture(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
 		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
 	}
 	if mv.reported && p.Err() == nil {
-		m.reportPlace(p)
+		m.reportDirectory(p)
 	}
 }
 
 // reportDirectory sends the replica's current directory to the controller.
-func (m *Manager) reportPlace(p *Partition) {
+func (m *Manager) reportDirectory(p *Partition) {
 	for id, path := range m.o.Directories {
 		if path == p.directory() && m.o.DirectoryAssigned != nil {
 			m.o.DirectoryAssigned(p.topicID, p.id, id)
@@ -220,23 +220,23 @@ func (mv *move) run(ctx context.Context) error {
 			mv.sleep(ctx, held)
 			continue
 		}
-		copied, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
+		future, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
 		if !ok {
 			return errors.New("future replica no longer exists")
 		}
-		step, err := mv.round(ctx, copied)
+		step, err := mv.round(ctx, future)
 		switch {
 		case mv.p.directory() == mv.dest:
 			return nil
 		case ctx.Err() != nil:
 		case step == core.FollowFail:
-			mv.tell("replication failed", err)
+			mv.warn("replication failed", err)
 			return err
 		case err != nil:
-			mv.tell("replication failed; retrying", err)
+			mv.warn("replication failed; retrying", err)
 			pause = backoff.Next(pause, firstBackoff, mv.m.o.FetchBackoff)
 		default:
-			pause, mv.trouble = 0, ""
+			pause, mv.lastError = 0, ""
 		}
 		mv.sleep(ctx, pause)
 	}
@@ -256,18 +256,18 @@ func (mv *move) sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-func (mv *move) tell(what string, err error) {
+func (mv *move) warn(what string, err error) {
 	reason := fmt.Sprint(err)
-	if reason == mv.trouble {
+	if reason == mv.lastError {
 		return
 	}
-	mv.trouble = reason
+	mv.lastError = reason
 	mv.m.o.Logger.Warn("log directory move: "+what, "topic", mv.p.topic, "partition", mv.p.id, "to", mv.dest, "cause", reason)
 }
 
 // query returns the future replica's next fetch, with its offsets and epochs.
-func (mv *move) query(copied *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
-	v := copied.View()
+func (mv *move) query(future *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
+	v := future.View()
 	defer v.Release()
 	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
 	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, core.NoEpoch
@@ -278,7 +278,7 @@ func (mv *move) query(copied *log.Log) (q FollowQuery, pos core.Positions, epoch
 }
 
 // round promotes the future replica if it is ready, and otherwise performs one fetch.
-func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, error) {
+func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, error) {
 	// Hold a slot for one round only, so that all moves progress: DeleteRecords waits for every future replica.
 	select {
 	case mv.m.moves.slots <- struct{}{}:
@@ -286,9 +286,9 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 	case <-ctx.Done():
 		return core.FollowIgnore, nil
 	}
-	q, pos, epochs := mv.query(copied)
+	q, pos, epochs := mv.query(future)
 	if pos.End == mv.p.Positions().End && mv.accepted() {
-		promoted, err := mv.promote(copied)
+		promoted, err := mv.promote(future)
 		if err != nil {
 			return mv.failure(err)
 		}
@@ -296,27 +296,27 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 			return core.FollowIgnore, nil
 		}
 	}
-	answers, err := mv.source.Fetch(ctx, []FollowQuery{q})
-	if err != nil || len(answers) != 1 {
+	responses, err := mv.source.Fetch(ctx, []FollowQuery{q})
+	if err != nil || len(responses) != 1 {
 		return core.FollowBackoff, err
 	}
-	a := &answers[0]
+	a := &responses[0]
 	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowAnswer); step {
 	case core.FollowAppend:
-		return mv.take(copied, q, a)
+		return mv.appendFetched(future, q, a)
 	case core.FollowTruncate:
-		cut := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
-		return mv.failure(copied.TruncateTo(cut.To, "diverged from the current replica"))
+		truncation := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
+		return mv.failure(future.TruncateTo(truncation.To, "diverged from the current replica"))
 	case core.FollowRange:
-		latest, earliest, err := askRange(ctx, mv.source, q)
+		latest, earliest, err := fetchRange(ctx, mv.source, q)
 		if err != nil {
 			return core.FollowBackoff, err
 		}
 		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
 		case core.RangeTruncate:
-			return mv.failure(copied.TruncateTo(to, "beyond the current replica's log end offset"))
+			return mv.failure(future.TruncateTo(to, "beyond the current replica's log end offset"))
 		case core.RangeStartOver:
-			return mv.failure(copied.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
+			return mv.failure(future.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
 		case core.RangeUnknown:
 			return core.FollowBackoff, errRangeUnknown
 		}
@@ -329,30 +329,30 @@ func (mv *move) round(ctx context.Context, copied *log.Log) (core.FollowStep, er
 }
 
 // appendFetched appends fetched records, then updates the high watermark and log start offset.
-func (mv *move) take(copied *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
+func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
 	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
 	if len(a.Records) > 0 {
-		mv.m.moveRate.took(len(a.Records), mv.m.now())
-		if err := appendCopied(copied, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch, a.LogStart); err != nil {
+		mv.m.moveRate.charge(len(a.Records), mv.m.now())
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, a.Records, q.CurrentLeaderEpoch, a.LogStart); err != nil {
 			return mv.failure(err)
 		}
 	}
-	return mv.failure(mv.bounds(copied, a.HighWatermark, a.LogStart))
+	return mv.failure(mv.updateBounds(future, a.HighWatermark, a.LogStart))
 }
 
 // updateBounds updates the future replica's high watermark and log start offset.
-func (mv *move) bounds(copied *log.Log, hw, start int64) error {
-	v := copied.View()
+func (mv *move) updateBounds(future *log.Log, hw, start int64) error {
+	v := future.View()
 	pos := positionsOf(v)
 	v.Release()
-	copied.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
+	future.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
 	if pos.HighWatermark = core.FollowerHighWatermark(hw, pos); start > pos.LogStart {
 		if start > pos.End {
 			// The source has deleted everything replicated so far.
-			return copied.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
+			return future.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
 		}
 		if next, ok := core.FollowerLogStart(start, pos); ok {
-			return copied.AdvanceLogStart(next, "the current replica's log start offset")
+			return future.AdvanceLogStart(next, "the current replica's log start offset")
 		}
 	}
 	return nil
@@ -395,9 +395,9 @@ const lastBytes = 4 << 20
 
 // promote replaces the current log with the future replica, blocking appends, role changes and high watermark updates
 // meanwhile. It returns false if the future replica is too far behind or has diverged.
-func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
+func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	// Do the large first fsync before taking the locks.
-	if err := copied.Flush(); err != nil {
+	if err := future.Flush(); err != nil {
 		return false, err
 	}
 	p := mv.p
@@ -416,13 +416,13 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 	defer v.Release()
 	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
 	// truncated.
-	if q, _, _ := mv.query(copied); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
+	if q, _, _ := mv.query(future); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
 		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch || end < q.FetchOffset {
 			return false, nil // the next fetch detects the divergence
 		}
 	}
 	for left := lastBytes; ; {
-		w := copied.View()
+		w := future.View()
 		end := w.EndOffset
 		w.Release()
 		if end >= v.EndOffset {
@@ -440,26 +440,26 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 			return false, err
 		}
 		left -= len(buf)
-		if err := appendCopied(copied, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch, v.LogStartOffset); err != nil {
+		if err := appendReplicated(future, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch, v.LogStartOffset); err != nil {
 			return false, err
 		}
 	}
-	if err := mv.bounds(copied, v.HighWatermark, v.LogStartOffset); err != nil {
+	if err := mv.updateBounds(future, v.HighWatermark, v.LogStartOffset); err != nil {
 		return false, err
 	}
-	w := copied.View()
-	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset && agree(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
+	w := future.View()
+	same := w.EndOffset == v.EndOffset && w.LogStartOffset == v.LogStartOffset && epochsMatch(w.Epochs, v.Epochs, v.LogStartOffset, v.EndOffset)
 	w.Release()
 	if !same {
 		return false, nil // the next fetch detects the divergence
 	}
-	if err := copied.AdoptEpochs(v.Epochs); err != nil {
+	if err := future.AdoptEpochs(v.Epochs); err != nil {
 		return false, err
 	}
 	from := p.directory()
 	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, func(l *log.Log) {
 		l.SetOnFlushed(p.flushed)
-		p.held.Store(l)
+		p.current.Store(l)
 	})
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", errPromote, err)
@@ -474,12 +474,12 @@ func (mv *move) promote(copied *log.Log) (promoted bool, err error) {
 var errPromote = errors.New("failed to promote future replica")
 
 // epochsMatch reports whether a future replica's epochs match the log's in [start, end), ignoring empty epochs.
-func agree(copied, log epoch.Cache, start, end int64) bool {
+func epochsMatch(future, log epoch.Cache, start, end int64) bool {
 	if start == end || mutantSwapUnchecked {
 		return true
 	}
 	entries := log.Entries()
-	for _, e := range copied.Entries() {
+	for _, e := range future.Entries() {
 		if e.StartOffset >= end {
 			continue
 		}
@@ -489,7 +489,7 @@ func agree(copied, log epoch.Cache, start, end int64) bool {
 			return false
 		}
 	}
-	a, known := copied.ForOffset(end - 1)
+	a, known := future.ForOffset(end - 1)
 	b, wanted := log.ForOffset(end - 1)
 	return known == wanted && a == b
 }

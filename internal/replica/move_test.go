@@ -104,7 +104,7 @@ func TestE078_a_move(t *testing.T) {
 		p := n.partition("t")
 		raw, pos := n.bytesOf(), p.Positions()
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(1000, n.m.now())
+		n.m.moveRate.charge(1000, n.m.now())
 		n.move("/b")
 		if got := n.replicas(); !slices.Equal(got, []string{"/b future lag 20", "/data live lag 0"}) {
 			t.Errorf("while it moves: %v", got)
@@ -121,9 +121,9 @@ func TestE078_a_move(t *testing.T) {
 			t.Errorf("positions %+v, were %+v", p.Positions(), pos)
 		}
 		current := p.Role().LeaderEpoch
-		for asked, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
-			if got, err := p.OffsetForLeaderEpoch(current, asked); err != nil || got != want {
-				t.Errorf("epoch %d ends: %+v, %v, want %+v", asked, got, err, want)
+		for requested, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
+			if got, err := p.OffsetForLeaderEpoch(current, requested); err != nil || got != want {
+				t.Errorf("epoch %d ends: %+v, %v, want %+v", requested, got, err, want)
 			}
 		}
 		held, err := vfs.ReadFile(n.fs, "/b/t-0/"+epoch.CheckpointName)
@@ -228,7 +228,7 @@ func TestE080_move_target_changes(t *testing.T) {
 		n.create("t", 1)
 		n.mustProduce("t", 50)
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(100000, n.m.now())
+		n.m.moveRate.charge(100000, n.m.now())
 		n.move("/b")
 		n.move("/c")
 		if got := found(t, n.fs); !slices.Equal(got, []string{"/data/t-0", "/b/t-0...-delete", "/c/t-0...-future"}) {
@@ -289,10 +289,10 @@ func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 			}
 			p := n.partition("t")
 			n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-			n.m.moveRate.took(10_000_000, n.m.now())
+			n.m.moveRate.charge(10_000_000, n.m.now())
 			n.move("/b")
 			settle(time.Second)
-			copied, ok := n.m.o.Dirs.Future(kafka.TopicPartition{Topic: "t"})
+			future, ok := n.m.o.Dirs.Future(kafka.TopicPartition{Topic: "t"})
 			if !ok {
 				t.Fatal("no copy")
 			}
@@ -300,12 +300,12 @@ func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if copied.View().EndOffset == 0 {
-				if _, err := copied.AppendAsFollower(raw, 1); err != nil {
+			if future.View().EndOffset == 0 {
+				if _, err := future.AppendAsFollower(raw, 1); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := copied.TruncateTo(at, "for the test"); err != nil {
+			if err := future.TruncateTo(at, "for the test"); err != nil {
 				t.Fatal(err)
 			}
 			n.elect("t", 2)
@@ -351,7 +351,7 @@ func TestE082_a_directory_fails(t *testing.T) {
 		n.create("t", 1)
 		n.mustProduce("t", 50)
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(1000000, n.m.now())
+		n.m.moveRate.charge(1000000, n.m.now())
 		n.move("/b")
 		settle(time.Second)
 		n.m.DirectoryOffline("/b", errors.New("pulled out"))
@@ -499,9 +499,9 @@ func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
 	p := n.partition("t")
-	copied, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
+	future, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
 	if err == nil {
-		_, err = copied.AppendAsFollower([]byte(n.bytesOf()), 0)
+		_, err = future.AppendAsFollower([]byte(n.bytesOf()), 0)
 	}
 	if err == nil {
 		err = p.log().TruncateTo(5, "for the test")
@@ -512,7 +512,7 @@ func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	n.elect("t", 1)
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
-	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(copied); promoted || err != nil {
+	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(future); promoted || err != nil {
 		t.Errorf("promoted: %t, %v", promoted, err)
 	}
 }

@@ -190,17 +190,17 @@ func TestE042_list_offsets_on_a_follower(t *testing.T) {
 func TestB092_end_offsets_of_old_epochs(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
-	ask := func(current, asked int32) string {
-		r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "t", CurrentLeaderEpoch: current, LeaderEpoch: asked}})[0]
+	ask := func(current, requested int32) string {
+		r := n.m.OffsetForLeaderEpoch([]EpochQuery{{Topic: "t", CurrentLeaderEpoch: current, LeaderEpoch: requested}})[0]
 		if r.Err != nil {
 			return kind(r.Err)
 		}
 		return fmt.Sprintf("(%d,%d)", r.Epoch, r.Offset)
 	}
-	check := func(current, asked int32, want string) {
+	check := func(current, requested int32, want string) {
 		t.Helper()
-		if got := ask(current, asked); got != want {
-			t.Errorf("(%d,%d): %s, want %s", current, asked, got, want)
+		if got := ask(current, requested); got != want {
+			t.Errorf("(%d,%d): %s, want %s", current, requested, got, want)
 		}
 	}
 	check(epochC, epochA, "(0,10)")

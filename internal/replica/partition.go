@@ -22,7 +22,7 @@ type Partition struct {
 	traffic *topicTraffic
 	// current is the active log. Promoting a future replica replaces it under roleMu and mu; the old log stays readable
 	// for a while.
-	held atomic.Pointer[log.Log]
+	current atomic.Pointer[log.Log]
 	// leaderThrottled and followerThrottled are set if the replication quotas apply to this replica.
 	leaderThrottled, followerThrottled atomic.Bool
 
@@ -41,13 +41,13 @@ type Partition struct {
 func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
 	p := &Partition{topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic), state: core.NewState(m.o.BrokerID, topic, id, minISR)}
 	p.role.Store(p.state.Role())
-	p.held.Store(l)
+	p.current.Store(l)
 	l.SetOnFlushed(p.flushed)
 	return p
 }
 
 // log returns the active log.
-func (p *Partition) log() *log.Log { return p.held.Load() }
+func (p *Partition) log() *log.Log { return p.current.Load() }
 
 // Topic returns the topic name.
 func (p *Partition) Topic() string { return p.topic }
@@ -193,7 +193,7 @@ func (p *Partition) advanceLocked(now time.Time) (moved bool) {
 }
 
 // wakeWaiters wakes the waiters whose offset has been reached.
-func (p *Partition) moved() {
+func (p *Partition) wakeWaiters() {
 	if !p.wait.empty() {
 		p.wait.passed(p.Positions())
 	}
@@ -211,7 +211,7 @@ func (p *Partition) flushed(err error) {
 		p.advanceLocked(p.m.now())
 	}
 	p.mu.Unlock()
-	p.moved()
+	p.wakeWaiters()
 }
 
 // setMinISR applies a new min.insync.replicas.
@@ -221,7 +221,7 @@ func (p *Partition) setMinISR(n int) {
 	moved := p.Err() == nil && p.advanceLocked(p.m.now())
 	p.mu.Unlock()
 	if moved {
-		p.moved()
+		p.wakeWaiters()
 	}
 }
 
@@ -260,7 +260,7 @@ func (p *Partition) append(records []byte, all bool, leaderEpoch int32, o log.Ap
 	if err != nil {
 		return log.AppendInfo{}, role, p.failedIO(err)
 	}
-	p.moved()
+	p.wakeWaiters()
 	return info, role, nil
 }
 
@@ -276,7 +276,7 @@ func (p *Partition) failedIO(err error) error {
 		if p.Err() == nil {
 			p.log().MarkLost(corrupt)
 			p.stop(err)
-			p.m.lost(p.topicID, p.id)
+			p.m.reportLost(p.topicID, p.id)
 		}
 	case errors.Is(err, log.ErrClosed) && p.Err() != nil:
 		return p.Err()
@@ -337,7 +337,7 @@ func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error
 	if propose {
 		p.m.proposeISR(p, change)
 	}
-	p.moved()
+	p.wakeWaiters()
 	return nil
 }
 
@@ -369,7 +369,7 @@ func (p *Partition) alterPartitionDone(sent core.AlterPartition, outcome core.Al
 	p.mu.Unlock()
 	p.roleMu.Unlock()
 	if moved {
-		p.moved()
+		p.wakeWaiters()
 	}
 	return was, is, reaction
 }

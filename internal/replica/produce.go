@@ -22,8 +22,8 @@ type ProducePartition struct {
 	Records []byte
 
 	// Set by AdmitTransaction.
-	guard   log.TxnGuard
-	refused error
+	guard    log.TxnGuard
+	rejected error
 }
 
 // ProduceRequest lists the batches to append, in order.
@@ -122,9 +122,9 @@ func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 // syncEpochs persists the partitions' new leader epochs in parallel. Otherwise each append would fsync in turn, and a
 // failover can bring thousands of new epochs.
 func (m *Manager) syncEpochs(partitions []ProducePartition) {
-	sideBySide(partitions, func(in ProducePartition) {
+	forEachParallel(partitions, func(in ProducePartition) {
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
-		if err != nil || in.refused != nil {
+		if err != nil || in.rejected != nil {
 			return
 		}
 		p.roleMu.RLock()
@@ -148,7 +148,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 	if p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition); out.Err != nil {
 		return nil, info
 	}
-	if out.Err = in.refused; out.Err != nil {
+	if out.Err = in.rejected; out.Err != nil {
 		out.Refused = true
 		return p, info
 	}

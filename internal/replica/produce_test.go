@@ -194,7 +194,7 @@ func TestNotEnoughReplicasAfterAppend(t *testing.T) {
 	p.advanceLocked(p.m.now())
 	p.state.SetMinISR(2)
 	p.mu.Unlock()
-	p.moved()
+	p.wakeWaiters()
 	<-d.Done()
 	if r := d.Results()[0]; kind(r.Err) != "20" || p.Positions().End != 1 {
 		t.Errorf("%+v", r)
@@ -260,8 +260,8 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 		res := <-got
 		defer res.Release()
 		f := &res.Partitions[0]
-		if n.say(f) != "[20-24 e5][25-25 e5]" || len(f.AbortedTxns) != 1 || f.AbortedTxns[0] != (log.AbortedTxn{ProducerID: 7, FirstOffset: 20}) || f.LastStableOffset != 26 {
-			t.Errorf("%s %+v", n.say(f), f)
+		if n.format(f) != "[20-24 e5][25-25 e5]" || len(f.AbortedTxns) != 1 || f.AbortedTxns[0] != (log.AbortedTxn{ProducerID: 7, FirstOffset: 20}) || f.LastStableOffset != 26 {
+			t.Errorf("%s %+v", n.format(f), f)
 		}
 		if time.Since(began) != 0 {
 			t.Errorf("after %v", time.Since(began))

@@ -29,7 +29,7 @@ type Throttled struct {
 }
 
 // Contains reports whether the partition is throttled.
-func (t Throttled) Holds(partition int32) bool { return t.All || t.Partitions[partition] }
+func (t Throttled) Contains(partition int32) bool { return t.All || t.Partitions[partition] }
 
 // byteRate is a token bucket with a one-second burst that can go into debt. The zero value is unlimited. It is safe for
 // concurrent use.
@@ -59,7 +59,7 @@ func (r *byteRate) refill(now time.Time) { r.bucket.Refill(now, r.rate, r.rate) 
 const debtSeconds = 11
 
 // charge counts n bytes. Pass a whole response at once: the debt cap would discard most of it if charged in parts.
-func (r *byteRate) took(n int, now time.Time) {
+func (r *byteRate) charge(n int, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.bounded {
@@ -69,7 +69,7 @@ func (r *byteRate) took(n int, now time.Time) {
 }
 
 // limit caps a fetch size n at one second of quota, and at no less than one byte.
-func (r *byteRate) most(n int) int {
+func (r *byteRate) limit(n int) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.bounded && r.rate < float64(n) {
@@ -106,6 +106,6 @@ func (m *Manager) setRates(r Rates) {
 }
 
 func (p *Partition) setThrottled(c TopicConfig) {
-	p.leaderThrottled.Store(c.LeaderThrottled.Holds(p.id))
-	p.followerThrottled.Store(c.FollowerThrottled.Holds(p.id))
+	p.leaderThrottled.Store(c.LeaderThrottled.Contains(p.id))
+	p.followerThrottled.Store(c.FollowerThrottled.Contains(p.id))
 }

@@ -159,7 +159,7 @@ func TestDebtOfAThrottleIsBounded(t *testing.T) {
 	r.set(1000, now)
 	for range 3600 {
 		now = now.Add(time.Second)
-		r.took(10_000, now)
+		r.charge(10_000, now)
 	}
 	if soon, later := r.pause(now.Add(5*time.Second)), r.pause(now.Add(12*time.Second)); soon == 0 || later != 0 {
 		t.Errorf("the pause is %v after 5 s, and %v after 12 s", soon, later)

@@ -90,7 +90,7 @@ func (m *Manager) retain() {
 		case err != nil:
 			m.report("retention", p.failedIO(err))
 		case n > 0:
-			p.moved()
+			p.wakeWaiters()
 		}
 	}
 }

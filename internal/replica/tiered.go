@@ -31,6 +31,6 @@ func (m *Manager) stopTiered(img *metadata.Image) {
 		m.fetchers.forget(p)
 		m.endMove(p, "remote storage enabled")
 		p.stop(err)
-		m.lost(p.topicID, p.id)
+		m.reportLost(p.topicID, p.id)
 	}
 }

@@ -131,12 +131,12 @@ func (t *trafficTable) list(limit int) []TopicTraffic {
 	slices.SortFunc(waiting, func(a, b TopicTraffic) int {
 		return cmp.Or(cmp.Compare(b.BytesIn+b.BytesOut, a.BytesIn+a.BytesOut), cmp.Compare(a.Topic, b.Topic))
 	})
-	room := min(max(0, limit-t.shown), len(waiting))
-	for _, w := range waiting[:room] {
+	free := min(max(0, limit-t.shown), len(waiting))
+	for _, w := range waiting[:free] {
 		t.topics[w.Topic].shown = true
 	}
-	t.shown += room
-	shown = append(shown, waiting[:room]...)
+	t.shown += free
+	shown = append(shown, waiting[:free]...)
 	slices.SortFunc(shown, func(a, b TopicTraffic) int { return cmp.Compare(a.Topic, b.Topic) })
 	return shown
 }

@@ -43,7 +43,7 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		}
 		batches[i] = batch
 	}
-	var asked []*ProducePartition
+	var requested []*ProducePartition
 	for i, batch := range batches {
 		if batch == nil {
 			continue
@@ -56,18 +56,18 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		if err == nil {
 			in.guard, err = p.log().GuardTxn(batch, v.Add)
 		}
-		in.refused = err
+		in.rejected = err
 		if in.guard.Held() {
-			asked = append(asked, in)
+			requested = append(requested, in)
 			v.Partitions = append(v.Partitions, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
 		}
 	}
-	if len(asked) == 0 {
+	if len(requested) == 0 {
 		return nil
 	}
-	answers := m.verifyTxn(ctx, v)
-	for i, in := range asked {
-		in.refused = answers[i]
+	responses := m.verifyTxn(ctx, v)
+	for i, in := range requested {
+		in.rejected = responses[i]
 	}
 	return nil
 }
@@ -76,9 +76,9 @@ func (m *Manager) verifyTxn(ctx context.Context, v TxnVerification) []error {
 	if m.o.VerifyTxn != nil {
 		return m.o.VerifyTxn(ctx, v)
 	}
-	answers := make([]error, len(v.Partitions))
-	for i := range answers {
-		answers[i] = core.ErrTxnUnverified
+	responses := make([]error, len(v.Partitions))
+	for i := range responses {
+		responses[i] = core.ErrTxnUnverified
 	}
-	return answers
+	return responses
 }

@@ -34,15 +34,15 @@ func (n *node) mark(topic string, timeout time.Duration, marker []byte) *Delayed
 }
 
 // fakeCoordinator is a stub transaction coordinator.
-type coordinatorOf struct {
-	asked   []TxnVerification
-	answers func(TxnVerification) []error
+type fakeCoordinator struct {
+	requested []TxnVerification
+	responses func(TxnVerification) []error
 }
 
-func (c *coordinatorOf) verify(_ context.Context, v TxnVerification) []error {
-	c.asked = append(c.asked, v)
-	if c.answers != nil {
-		return c.answers(v)
+func (c *fakeCoordinator) verify(_ context.Context, v TxnVerification) []error {
+	c.requested = append(c.requested, v)
+	if c.responses != nil {
+		return c.responses(v)
 	}
 	return make([]error, len(v.Partitions))
 }
@@ -66,7 +66,7 @@ func (n *node) admitted(version int16, topics []string, batches ...[]byte) ([]Pr
 // gets its own result. From Produce v12, the partitions are added.
 func TestAdmitTransaction(t *testing.T) {
 	t.Parallel()
-	var c coordinatorOf
+	var c fakeCoordinator
 	n := newNode(t, func(o *Options) { o.VerifyTxn = c.verify })
 	n.register(1, 2)
 	for _, topic := range []string{"a", "b", "c"} {
@@ -75,31 +75,31 @@ func TestAdmitTransaction(t *testing.T) {
 	n.create("led-elsewhere", 1, 1, 2)
 	n.elect("led-elsewhere", 2)
 	errOther := errors.New("not part of it")
-	c.answers = func(v TxnVerification) []error { return []error{nil, errOther} }
+	c.responses = func(v TxnVerification) []error { return []error{nil, errOther} }
 	got, err := n.admitted(11, []string{"a", "led-elsewhere", "b", "c", "unknown"}, txnBatch(7, 3, 0), txnBatch(7, 3, 0), txnBatch(7, 3, 0), stamped(1, 0), txnBatch(7, 3, 0))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []string{"0", "6", errOther.Error(), "0", "3"} {
-		if said := kind(got[i].Err); said != want {
-			t.Errorf("%s: %s, want %s", got[i].Topic, said, want)
+		if logged := kind(got[i].Err); logged != want {
+			t.Errorf("%s: %s, want %s", got[i].Topic, logged, want)
 		}
 	}
-	if len(c.asked) != 1 || fmt.Sprint(c.asked[0]) != "{tx 7 3 false [a-0 b-0]}" {
-		t.Errorf("asked %+v", c.asked)
+	if len(c.requested) != 1 || fmt.Sprint(c.requested[0]) != "{tx 7 3 false [a-0 b-0]}" {
+		t.Errorf("asked %+v", c.requested)
 	}
-	c.answers = nil
+	c.responses = nil
 	if got, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 1), txnBatch(7, 3, 0)); err != nil || got[0].Err != nil || got[1].Err != nil || got[0].BaseOffset != 1 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if len(c.asked) != 2 || fmt.Sprint(c.asked[1]) != "{tx 7 3 true [b-0]}" {
-		t.Errorf("asked %+v", c.asked[1:])
+	if len(c.requested) != 2 || fmt.Sprint(c.requested[1]) != "{tx 7 3 true [b-0]}" {
+		t.Errorf("asked %+v", c.requested[1:])
 	}
-	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.asked) != 2 {
-		t.Errorf("two producers: %v, asked %d times", err, len(c.asked))
+	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.requested) != 2 {
+		t.Errorf("two producers: %v, asked %d times", err, len(c.requested))
 	}
-	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.asked) != 2 {
-		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.asked))
+	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.requested) != 2 {
+		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.requested))
 	}
 }
 
@@ -117,7 +117,7 @@ func TestNoCoordinator(t *testing.T) {
 // The last stable offset stays at the high watermark.
 func TestB068_batch_behind_an_abort(t *testing.T) {
 	t.Parallel()
-	var c coordinatorOf
+	var c fakeCoordinator
 	n := newNode(t, func(o *Options) { o.VerifyTxn = c.verify })
 	n.create("t", 1)
 	stable := func(when string, want int64) {
@@ -132,12 +132,12 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 	<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 	stable("aborted", 2)
 	notPart := errors.New("the partition is not part of the transaction")
-	c.answers = func(TxnVerification) []error { return []error{notPart} }
+	c.responses = func(TxnVerification) []error { return []error{notPart} }
 	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil || !errors.Is(got[0].Err, notPart) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	stable("refused", 2)
-	c.answers = func(TxnVerification) []error {
+	c.responses = func(TxnVerification) []error {
 		<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 		return []error{nil}
 	}

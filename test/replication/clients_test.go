@@ -22,7 +22,7 @@ import (
 // inVersion sends a request as it is, in one version, on a connection of its own.
 func inVersion[T kmsg.Response](c *cluster, broker int32, version int16, req kmsg.Request) T {
 	c.t.Helper()
-	conn, err := probe.Dial(c.brokers[broker].addr, patience)
+	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestE043_a_follower_names_the_leader(t *testing.T) {
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 1) // the follower has taken its role
 	for version, want := range map[int16]string{9: "6 -1 -1", 10: "6 1 0 1@" + c.brokers[1].addr} {
-		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, 77, patience))
+		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, 77, waitTimeout))
 		p := resp.Topics[0].Partitions[0]
 		got := fmt.Sprint(p.ErrorCode, p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch)
 		for _, b := range resp.Brokers {
@@ -92,7 +92,7 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 		t.Errorf("latest: %s, in version 4: %s, by time: %s", v5, v4, byTime)
 	}
 	c.brokers[3].resume()
-	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, 77, patience)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
+	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9, firstOfProducer(t, 77, waitTimeout)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
 		t.Errorf("the retry: %+v", p)
 	}
 	if got := list(5, -1); got != "0 6" {
@@ -118,7 +118,7 @@ func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
 	c.brokers[2].wait()
 	if err := client.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("r100")}).FirstErr(); err != nil {

@@ -26,7 +26,7 @@ import (
 )
 
 // waitTimeout limits normally fast operations, with a margin for busy machines.
-const patience = 60 * time.Second
+const waitTimeout = 60 * time.Second
 
 // node is a server process, restartable on the same data.
 type node struct {
@@ -120,7 +120,7 @@ func (n *node) begin() {
 
 func (n *node) wait() {
 	n.t.Helper()
-	if _, err := n.WaitReady(patience); err != nil {
+	if _, err := n.WaitReady(waitTimeout); err != nil {
 		n.t.Fatalf("node %d: %v", n.id, err)
 	}
 }
@@ -135,7 +135,7 @@ func (n *node) start() {
 func (n *node) stop() {
 	n.t.Helper()
 	var exit *exec.ExitError
-	if err := n.Stop(patience); err != nil && !errors.As(err, &exit) {
+	if err := n.Stop(waitTimeout); err != nil && !errors.As(err, &exit) {
 		n.t.Fatalf("stopping node %d: %v\n%s", n.id, err, n.Log())
 	}
 }
@@ -171,7 +171,7 @@ func (n *node) metric(series string) string {
 // until polls f until it is done. f also describes the current state for the failure message.
 func (c *cluster) until(what string, f func() (done bool, instead string)) {
 	c.t.Helper()
-	harness.Eventually(c.t, patience, 20*time.Millisecond, func() error {
+	harness.Eventually(c.t, waitTimeout, 20*time.Millisecond, func() error {
 		if done, instead := f(); !done {
 			return fmt.Errorf("waiting until %s: %s", what, instead)
 		}
@@ -309,7 +309,7 @@ func (c *cluster) produce(broker int32, topic string, acks int16, prefix string,
 	p.Records = build.Bytes()
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	conn, err := probe.Dial(c.brokers[broker].addr, patience) // franz-go would put its own acks in the request
+	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout) // franz-go would put its own acks in the request
 	if err != nil {
 		return -1, err
 	}

@@ -18,7 +18,7 @@ func coordinated(t *testing.T, set ...string) *cluster {
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
 	c.create(offsetsTopic, []int32{1, 2, 3}, set...)
 	c.create("t", []int32{1, 2, 3})
-	c.comesToSay(1, commitOf("kept", 5), "0")
+	c.expectEventually(1, commitOf("kept", 5), "0")
 	return c
 }
 
@@ -80,34 +80,34 @@ func brief(resp kmsg.Response) string {
 }
 
 // sendAsync sends a request on a new connection and returns a channel for its brief response.
-func (c *cluster) ask(broker int32, req kmsg.Request) <-chan string {
+func (c *cluster) sendAsync(broker int32, req kmsg.Request) <-chan string {
 	c.t.Helper()
-	conn, err := probe.Dial(c.brokers[broker].addr, patience)
+	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	answer := make(chan string, 1)
+	response := make(chan string, 1)
 	go func() {
 		defer conn.Close()
 		if resp, err := conn.Request(req); err != nil {
-			answer <- err.Error()
+			response <- err.Error()
 		} else {
-			answer <- brief(resp)
+			response <- brief(resp)
 		}
 	}()
-	return answer
+	return response
 }
 
-func (c *cluster) says(broker int32, req kmsg.Request, want string) {
+func (c *cluster) expect(broker int32, req kmsg.Request, want string) {
 	c.t.Helper()
-	if got := <-c.ask(broker, req); got != want {
+	if got := <-c.sendAsync(broker, req); got != want {
 		c.t.Errorf("%s: %s, want %s", kmsg.NameForKey(req.Key()), got, want)
 	}
 }
 
-func (c *cluster) comesToSay(broker int32, req kmsg.Request, want string) {
+func (c *cluster) expectEventually(broker int32, req kmsg.Request, want string) {
 	c.t.Helper()
-	c.until(kmsg.NameForKey(req.Key())+" is answered "+want, func() (bool, string) { got := <-c.ask(broker, req); return got == want, got })
+	c.until(kmsg.NameForKey(req.Key())+" is answered "+want, func() (bool, string) { got := <-c.sendAsync(broker, req); return got == want, got })
 }
 
 // join joins a group at broker 1.
@@ -125,9 +125,9 @@ func (c *cluster) commitWithout3() <-chan string {
 	c.t.Helper()
 	c.brokers[3].pause()
 	before := c.brokers[1].logSize(offsetsTopic)
-	answer := c.ask(1, commitOf("kept", 6))
+	response := c.sendAsync(1, commitOf("kept", 6))
 	c.until("broker 2 has the commit", func() (bool, string) { return c.brokers[2].logSize(offsetsTopic) > before, "its log has not grown" })
-	return answer
+	return response
 }
 
 // G-055: when the offsets partition's leader moves, a pending JoinGroup and SyncGroup get NOT_COORDINATOR. The new
@@ -138,9 +138,9 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 	first, joins := map[string]string{}, map[string]<-chan string{}
 	for _, group := range []string{"syncing", "joining"} {
 		first[group] = c.join(group, "").MemberID
-		c.says(1, syncOf(group, first[group], 1), "0 [share]")
-		joins[group] = c.ask(1, joinOf(group, ""))
-		c.comesToSay(1, describeOf(group), "0 [PreparingRebalance] of 2")
+		c.expect(1, syncOf(group, first[group], 1), "0 [share]")
+		joins[group] = c.sendAsync(1, joinOf(group, ""))
+		c.expectEventually(1, describeOf(group), "0 [PreparingRebalance] of 2")
 	}
 	var second string
 	for _, m := range c.join("syncing", first["syncing"]).Members {
@@ -149,7 +149,7 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 		}
 	}
 	// A pending SyncGroup is observable only when it displaces the member's previous one.
-	parked, other := c.ask(1, syncOf("syncing", second, 2)), c.ask(1, syncOf("syncing", second, 2))
+	parked, other := c.sendAsync(1, syncOf("syncing", second, 2)), c.sendAsync(1, syncOf("syncing", second, 2))
 	select {
 	case <-parked:
 		parked = other
@@ -165,9 +165,9 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 		t.Errorf("the parked join: %s, the parked sync: %s", joined, synced)
 	}
 	for group, member := range first {
-		c.comesToSay(2, describeOf(group), "0 [Stable] of 1")
-		c.says(2, syncOf(group, member, 1), "0 [share]")
-		c.says(2, syncOf(group, member, 2), "22 []")
+		c.expectEventually(2, describeOf(group), "0 [Stable] of 1")
+		c.expect(2, syncOf(group, member, 1), "0 [share]")
+		c.expect(2, syncOf(group, member, 2), "22 []")
 	}
 }
 
@@ -178,23 +178,23 @@ func TestG056_a_loading_coordinator(t *testing.T) {
 	c := coordinated(t)
 	c.commitWithout3()
 	c.brokers[1].Kill()
-	c.comesToSay(2, offsetsOf("kept", false), "14")
-	c.says(2, offsetsOf("kept", true), "14")
-	c.says(2, joinOf("kept", ""), "14")
-	c.says(2, syncOf("kept", "m", 1), "14 []")
-	c.says(2, commitOf("kept", 7), "14")
-	c.says(2, describeOf("kept"), "14 [] of 0")
-	c.says(2, &kmsg.LeaveGroupRequest{Group: "kept", MemberID: "m"}, "14")
-	c.says(2, &kmsg.OffsetDeleteRequest{Group: "kept"}, "14")
-	c.says(2, &kmsg.DeleteGroupsRequest{Groups: []string{"kept"}}, "14")
-	c.says(2, &kmsg.ListGroupsRequest{}, "14 with 0")
-	c.says(2, &kmsg.ConsumerGroupHeartbeatRequest{Group: "kept", MemberID: "m", MemberEpoch: 1, RebalanceTimeoutMillis: -1}, "14")
-	c.says(2, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"kept"}}, "14")
+	c.expectEventually(2, offsetsOf("kept", false), "14")
+	c.expect(2, offsetsOf("kept", true), "14")
+	c.expect(2, joinOf("kept", ""), "14")
+	c.expect(2, syncOf("kept", "m", 1), "14 []")
+	c.expect(2, commitOf("kept", 7), "14")
+	c.expect(2, describeOf("kept"), "14 [] of 0")
+	c.expect(2, &kmsg.LeaveGroupRequest{Group: "kept", MemberID: "m"}, "14")
+	c.expect(2, &kmsg.OffsetDeleteRequest{Group: "kept"}, "14")
+	c.expect(2, &kmsg.DeleteGroupsRequest{Groups: []string{"kept"}}, "14")
+	c.expect(2, &kmsg.ListGroupsRequest{}, "14 with 0")
+	c.expect(2, &kmsg.ConsumerGroupHeartbeatRequest{Group: "kept", MemberID: "m", MemberEpoch: 1, RebalanceTimeoutMillis: -1}, "14")
+	c.expect(2, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"kept"}}, "14")
 	beat := &kmsg.HeartbeatRequest{Group: "kept", MemberID: "m"}
-	c.says(2, beat, "0")
+	c.expect(2, beat, "0")
 	c.brokers[3].resume()
-	c.comesToSay(2, offsetsOf("kept", false), "0 at 6")
-	c.says(2, beat, "25")
+	c.expectEventually(2, offsetsOf("kept", false), "0 at 6")
+	c.expect(2, beat, "25")
 }
 
 // G-057: if the offsets partition falls below min.insync.replicas during a commit, join, sync and commit get
@@ -203,23 +203,23 @@ func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t, "min.insync.replicas=3")
 	member := c.join("syncing", "").MemberID
-	c.comesToSay(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+	c.expectEventually(1, &kmsg.ListGroupsRequest{}, "0 with 2")
 	underWay := c.commitWithout3()
 	c.brokers[3].Kill()
 	c.until("the leader knows that broker 3 is out of sync", func() (bool, string) {
 		n := c.brokers[1].metric("stele_under_min_isr_partitions")
 		return n == "1", n
 	})
-	c.says(1, joinOf("new", ""), "15")
-	c.says(1, syncOf("syncing", member, 1), "15 []")
-	c.says(1, commitOf("kept", 7), "15")
-	c.says(1, offsetsOf("kept", true), "16")
+	c.expect(1, joinOf("new", ""), "15")
+	c.expect(1, syncOf("syncing", member, 1), "15 []")
+	c.expect(1, commitOf("kept", 7), "15")
+	c.expect(1, offsetsOf("kept", true), "16")
 	if got := <-underWay; got != "15" {
 		t.Errorf("the commit that was under way: %s", got)
 	}
-	c.says(1, offsetsOf("kept", false), "0 at 5")
-	c.says(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+	c.expect(1, offsetsOf("kept", false), "0 at 5")
+	c.expect(1, &kmsg.ListGroupsRequest{}, "0 with 2")
 	c.brokers[3].start()
-	c.comesToSay(1, offsetsOf("kept", true), "0 at 6")
-	c.says(1, &kmsg.ListGroupsRequest{}, "0 with 2")
+	c.expectEventually(1, offsetsOf("kept", true), "0 at 6")
+	c.expect(1, &kmsg.ListGroupsRequest{}, "0 with 2")
 }

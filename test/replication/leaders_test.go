@@ -82,13 +82,13 @@ func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
-	told := map[int64]string{}
+	acked := map[int64]string{}
 	for i := range rounds(4) {
 		s := c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
 		for k := range 3 {
 			n := 10*i + k
 			base := c.mustProduce(s.leader, "t", -1, "r", n, 1)
-			told[base] = fmt.Sprint("r", n)
+			acked[base] = fmt.Sprint("r", n)
 		}
 		victim := s.leader
 		if rand.IntN(4) == 0 {
@@ -97,12 +97,12 @@ func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 		c.brokers[victim].stop()
 		after := c.state("t", func(s state) bool { return s.leader > 0 && s.leader != victim && len(s.isr) == 2 })
 		base := c.mustProduce(after.leader, "t", -1, "r", 10*i+9, 1)
-		told[base] = fmt.Sprint("r", 10*i+9)
+		acked[base] = fmt.Sprint("r", 10*i+9)
 		c.brokers[victim].start()
 	}
 	c.state("t", func(s state) bool { return len(s.isr) == 3 })
 	held := values(t, c.equal("t", -1, 1, 2, 3))
-	for offset, value := range told {
+	for offset, value := range acked {
 		if held[offset] != value {
 			t.Errorf("offset %d holds %q, acknowledged was %q", offset, held[offset], value)
 		}
@@ -430,16 +430,16 @@ func TestB127_fast_leader_changes(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=1200", "replica.lag.time.max.ms=2000")
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
-	told := map[int64]string{}
+	acked := map[int64]string{}
 	n := 0
 	write := func(leader int32) {
 		for range 3 {
 			value := fmt.Sprint("r", n)
 			if base, err := c.produce(leader, "t", -1, "r", n, 1); err == nil {
-				if was, twice := told[base]; twice {
+				if was, twice := acked[base]; twice {
 					t.Errorf("offset %d was given to %s and to %s", base, was, value)
 				}
-				told[base] = value
+				acked[base] = value
 			}
 			n++
 		}
@@ -477,7 +477,7 @@ func TestB127_fast_leader_changes(t *testing.T) {
 	c.brokers[paused].resume()
 	c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
 	held := values(t, c.equal("t", -1, 1, 2, 3))
-	for offset, value := range told {
+	for offset, value := range acked {
 		if held[offset] != value {
 			t.Errorf("offset %d holds %q, acknowledged was %q", offset, held[offset], value)
 		}
@@ -489,7 +489,7 @@ func TestB127_fast_leader_changes(t *testing.T) {
 		}
 		seen[value] = offset
 	}
-	if len(told) < 3 {
-		t.Errorf("only %d records were acknowledged", len(told))
+	if len(acked) < 3 {
+		t.Errorf("only %d records were acknowledged", len(acked))
 	}
 }

@@ -24,14 +24,14 @@ type load struct {
 	writers, readers sync.WaitGroup
 	enough           atomic.Bool
 
-	mu   sync.Mutex
-	told map[int64]string   // acknowledged values, by offset
-	seen []map[int64]string // values consumed by each reader
+	mu    sync.Mutex
+	acked map[int64]string   // acknowledged values, by offset
+	seen  []map[int64]string // values consumed by each reader
 }
 
 // load starts two idempotent producers and one reader per group. Group "" uses manual assignment.
 func (c *cluster) load(groups ...string) *load {
-	l := &load{cluster: c, told: map[int64]string{}}
+	l := &load{cluster: c, acked: map[int64]string{}}
 	for _, b := range c.brokers {
 		l.seeds = append(l.seeds, b.addr)
 	}
@@ -61,7 +61,7 @@ func (l *load) startWriter(prefix string) {
 			var err error
 			select {
 			case err = <-done:
-			case <-time.After(2 * patience):
+			case <-time.After(2 * waitTimeout):
 				err = context.DeadlineExceeded
 			}
 			if err != nil {
@@ -70,7 +70,7 @@ func (l *load) startWriter(prefix string) {
 				}
 				return
 			}
-			l.note(l.told, r.Offset, r.Value)
+			l.note(l.acked, r.Offset, r.Value)
 		}
 	})
 }
@@ -135,14 +135,14 @@ func (l *load) count(of map[int64]string) int {
 // written waits until ten more records are acknowledged.
 func (l *load) written() {
 	l.t.Helper()
-	want := l.count(l.told) + 10
-	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.told); return n >= want, fmt.Sprint(n, " of ", want) })
+	want := l.count(l.acked) + 10
+	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.acked); return n >= want, fmt.Sprint(n, " of ", want) })
 }
 
 // consumed waits until each reader has as many records as are acknowledged now.
 func (l *load) consumed() {
 	l.t.Helper()
-	want := l.count(l.told)
+	want := l.count(l.acked)
 	for i, seen := range l.seen {
 		l.until(fmt.Sprintf("reader %d has caught up", i), func() (bool, string) { n := l.count(seen); return n >= want, fmt.Sprint(n, " of ", want) })
 	}
@@ -150,19 +150,19 @@ func (l *load) consumed() {
 
 // verify stops the producers and checks that brokers and readers have exactly the acknowledged records at their
 // offsets.
-func (l *load) census(brokers ...int32) {
+func (l *load) verify(brokers ...int32) {
 	l.t.Helper()
 	l.enough.Store(true)
 	l.writers.Wait()
-	if held := values(l.t, l.equal("t", int64(len(l.told)), brokers...)); !maps.Equal(held, l.told) {
-		l.t.Errorf("the log holds %v, acknowledged was %v", held, l.told)
+	if held := values(l.t, l.equal("t", int64(len(l.acked)), brokers...)); !maps.Equal(held, l.acked) {
+		l.t.Errorf("the log holds %v, acknowledged was %v", held, l.acked)
 	}
 	l.consumed()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, seen := range l.seen {
-		if !maps.Equal(seen, l.told) {
-			l.t.Errorf("reader %d has got %v, acknowledged was %v", i, seen, l.told)
+		if !maps.Equal(seen, l.acked) {
+			l.t.Errorf("reader %d has got %v, acknowledged was %v", i, seen, l.acked)
 		}
 	}
 }
@@ -184,7 +184,7 @@ func TestE070_reassignment_under_load(t *testing.T) {
 		t.Errorf("before %+v, after %+v", before, after)
 	}
 	l.written()
-	l.census(2, 3)
+	l.verify(2, 3)
 	if lines := c.brokers[2].Lines("truncating"); len(lines) > 0 {
 		t.Errorf("something was cut: %v", lines)
 	}
@@ -214,5 +214,5 @@ func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 		heal()
 		l.written()
 	}
-	l.census(1, 2, 3)
+	l.verify(1, 2, 3)
 }

@@ -15,6 +15,7 @@ const (
 	ReadCommitted   Isolation = 1 // up to the last stable offset
 )
 
+// NotLeader returns a *NotLeaderOrFollowerError with the current leader and epoch.
 func (r *Role) NotLeader() error {
 	return &NotLeaderOrFollowerError{Topic: r.Topic, Partition: r.Partition, Current: r.Current()}
 }
@@ -145,10 +146,10 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 
 // EndOffsetForEpoch implements OffsetForLeaderEpoch. It returns -1 for both fields if the epoch is unknown. The offset
 // may exceed the high watermark.
-func (r *Role) EndOffsetForEpoch(current int32, asked int32, pos Positions, epochs epoch.Cache) (OffsetAndEpoch, error) {
+func (r *Role) EndOffsetForEpoch(current int32, requested int32, pos Positions, epochs epoch.Cache) (OffsetAndEpoch, error) {
 	if err := r.Check(current, current != NoEpoch, true); err != nil {
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err
 	}
-	found, end := epochs.EndOffsetFor(asked, pos.End)
+	found, end := epochs.EndOffsetFor(requested, pos.End)
 	return OffsetAndEpoch{Offset: end, Epoch: found}, nil
 }

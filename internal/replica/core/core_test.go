@@ -339,19 +339,19 @@ func TestOffsetForLeaderEpochVectors(t *testing.T) {
 	t.Parallel()
 	role := leaderState(t, 7, 1, 80, 1).Role()
 	for _, c := range []struct {
-		current, asked int32
-		want           string
+		current, requested int32
+		want               string
 	}{
 		{7, -1, "(-1,-1)"}, {7, 0, "(0,20)"}, {7, 1, "(1,20)"}, {7, 2, "(2,35)"}, {7, 3, "(3,50)"}, {7, 4, "(3,50)"}, {7, 5, "(3,50)"},
 		{7, 6, "(6,80)"}, {7, 7, "(7,100)"}, {7, 8, "(-1,-1)"}, {-1, 7, "(7,100)"}, {6, 7, "74"}, {8, 7, "75"}, {-2, 7, "74"},
 	} {
-		got, err := role.EndOffsetForEpoch(c.current, c.asked, vectorPositions, vectorEpochs())
+		got, err := role.EndOffsetForEpoch(c.current, c.requested, vectorPositions, vectorEpochs())
 		out := fmt.Sprintf("(%d,%d)", got.Epoch, got.Offset)
 		if err != nil {
 			out = kind(err)
 		}
 		if out != c.want {
-			t.Errorf("current %d, asked %d: %s, want %s", c.current, c.asked, out, c.want)
+			t.Errorf("current %d, asked %d: %s, want %s", c.current, c.requested, out, c.want)
 		}
 	}
 }

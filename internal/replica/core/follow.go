@@ -40,8 +40,8 @@ type FollowAnswer struct {
 var ErrCorrupt = errors.New("corrupt records")
 
 // Follow returns the action for a fetch response, given the requested and current positions.
-func Follow(asked, now FollowPosition, a FollowAnswer) FollowStep {
-	if asked.FetchOffset != now.FetchOffset || asked.CurrentLeaderEpoch != now.CurrentLeaderEpoch {
+func Follow(requested, now FollowPosition, a FollowAnswer) FollowStep {
+	if requested.FetchOffset != now.FetchOffset || requested.CurrentLeaderEpoch != now.CurrentLeaderEpoch {
 		// This includes FENCED_LEADER_EPOCH for an older epoch: the next fetch uses the new one.
 		return FollowIgnore
 	}

@@ -46,6 +46,7 @@ type TimestampAndOffset struct {
 	Epoch     int32
 }
 
+// NoTimestampAndOffset is the result of a lookup that finds nothing.
 var NoTimestampAndOffset = TimestampAndOffset{Offset: NoOffset, Timestamp: -1, Epoch: NoEpoch}
 
 // OffsetSource gives ListOffset access to a partition's log.

@@ -50,7 +50,7 @@ func (b *simBroker) truncate(to int64) {
 	b.hw = min(b.hw, b.end())
 }
 
-func (b *simBroker) asks() FollowPosition {
+func (b *simBroker) fetchPosition() FollowPosition {
 	p := FollowPosition{FetchOffset: b.end(), CurrentLeaderEpoch: b.state.Role().LeaderEpoch, LastFetchedEpoch: NoEpoch}
 	if last, ok := b.epochs.Latest(); ok {
 		p.LastFetchedEpoch = last.Epoch
@@ -62,7 +62,7 @@ func (b *simBroker) asks() FollowPosition {
 type simFetch struct {
 	from, to    int32
 	brokerEpoch int64
-	asked       FollowPosition
+	requested   FollowPosition
 }
 
 // cluster is three brokers, a controller that elects only cleanly, and the in-flight messages.
@@ -206,21 +206,21 @@ func (c *cluster) arrive(i int) {
 	if !leader.up {
 		return
 	}
-	answer, decision, sent, hw := FollowAnswer{}, FetchDecision{}, []simRecord(nil), leader.hw
+	response, decision, sent, hw := FollowAnswer{}, FetchDecision{}, []simRecord(nil), leader.hw
 	role := leader.state.Role()
-	q := FetchQuery{ReplicaID: f.from, CurrentLeaderEpoch: f.asked.CurrentLeaderEpoch, FetchOffset: f.asked.FetchOffset, LastFetchedEpoch: f.asked.LastFetchedEpoch}
-	answer.Err = role.CheckFetchRole(q)
-	if answer.Err == nil {
-		decision, answer.Err = role.CheckFetchOffset(q, leader.positions(), leader.epochs)
+	q := FetchQuery{ReplicaID: f.from, CurrentLeaderEpoch: f.requested.CurrentLeaderEpoch, FetchOffset: f.requested.FetchOffset, LastFetchedEpoch: f.requested.LastFetchedEpoch}
+	response.Err = role.CheckFetchRole(q)
+	if response.Err == nil {
+		decision, response.Err = role.CheckFetchOffset(q, leader.positions(), leader.epochs)
 	}
-	if answer.Err == nil && decision.Diverging {
-		answer.Diverging = true
-	} else if answer.Err == nil {
-		n := rapid.Int64Range(0, leader.end()-f.asked.FetchOffset).Draw(c.t, "records")
-		sent = slices.Clone(leader.records[f.asked.FetchOffset : f.asked.FetchOffset+n])
-		answer.Err = leader.state.UpdateFollower(FollowerFetch{ReplicaID: f.from, BrokerEpoch: f.brokerEpoch, FetchOffset: f.asked.FetchOffset,
+	if response.Err == nil && decision.Diverging {
+		response.Diverging = true
+	} else if response.Err == nil {
+		n := rapid.Int64Range(0, leader.end()-f.requested.FetchOffset).Draw(c.t, "records")
+		sent = slices.Clone(leader.records[f.requested.FetchOffset : f.requested.FetchOffset+n])
+		response.Err = leader.state.UpdateFollower(FollowerFetch{ReplicaID: f.from, BrokerEpoch: f.brokerEpoch, FetchOffset: f.requested.FetchOffset,
 			LeaderEnd: leader.end(), At: c.now}, c.lookup)
-		if answer.Err == nil {
+		if response.Err == nil {
 			if change, ok := leader.state.ProposeExpand(f.from, leader.hw, c.lookup); ok {
 				c.changes = append(c.changes, change)
 			}
@@ -231,7 +231,7 @@ func (c *cluster) arrive(i int) {
 	if !follower.up || follower.epoch != f.brokerEpoch || follower.state.Role().Kind != RoleFollower || follower.failed {
 		return
 	}
-	switch step := Follow(f.asked, follower.asks(), answer); step {
+	switch step := Follow(f.requested, follower.fetchPosition(), response); step {
 	case FollowAppend:
 		for _, r := range sent {
 			follower.append(r)
@@ -248,7 +248,7 @@ func (c *cluster) arrive(i int) {
 		follower.failed = true
 	case FollowIgnore, FollowBackoff:
 	default:
-		c.t.Fatalf("step %d on %v", step, answer.Err)
+		c.t.Fatalf("step %d on %v", step, response.Err)
 	}
 }
 
@@ -334,7 +334,7 @@ func runCluster(t *rapid.T) {
 	fetch := func(b *simBroker) {
 		r := b.state.Role()
 		if b.up && r.Kind == RoleFollower && r.Leader > 0 && !b.failed {
-			c.fetches = append(c.fetches, simFetch{b.id, r.Leader, b.epoch, b.asks()})
+			c.fetches = append(c.fetches, simFetch{b.id, r.Leader, b.epoch, b.fetchPosition()})
 		}
 	}
 	t.Repeat(map[string]func(*rapid.T){

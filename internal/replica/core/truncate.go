@@ -43,7 +43,7 @@ const (
 	// RangeStartOver: the leader's log starts after the local one ends; truncate fully and restart there.
 	RangeStartOver
 	// RangeContinue: the logs overlap; keep fetching at the local log end offset.
-	RangeGoOn
+	RangeContinue
 )
 
 // OutOfRange returns the action and target offset for a follower whose log ends at end. latest and earliest are the
@@ -59,6 +59,6 @@ func OutOfRange(end, latest, earliest int64) (step OutOfRangeStep, to int64) {
 	case earliest > end:
 		return RangeStartOver, earliest
 	default:
-		return RangeGoOn, end
+		return RangeContinue, end
 	}
 }

@@ -7,7 +7,7 @@ import "golang.org/x/sync/errgroup"
 const syncsAtOnce = 32
 
 // forEachParallel calls do for each item, at most syncsAtOnce at a time, and waits for all calls.
-func sideBySide[T any](items []T, do func(T)) {
+func forEachParallel[T any](items []T, do func(T)) {
 	if len(items) == 0 {
 		return
 	}

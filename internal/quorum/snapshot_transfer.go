@@ -14,7 +14,7 @@ import (
 )
 
 // snapshotChunk is the FetchSnapshot size, the default of controller.quorum.fetch.snapshot.max.bytes.
-const snapshotPiece = 1 << 20
+const snapshotChunk = 1 << 20
 
 // Download is a resumable transfer of a snapshot file from the leader.
 type Download struct {
@@ -25,22 +25,22 @@ type Download struct {
 // NewDownload returns the transfer for a MsgSnap, resuming before if it is for the same snapshot. It returns nil if the
 // snapshot has no file.
 func NewDownload(message *pb.Message, before *Download) (*Download, error) {
-	place, err := snapshotPlace(message)
+	pos, err := snapshotPosition(message)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("%w: snapshot: %w", ErrInvalidRequest, err)
-	case place.EndOffset == 0:
+	case pos.EndOffset == 0:
 		return nil, nil
-	case before != nil && before.id == place.snapshotID():
+	case before != nil && before.id == pos.snapshotID():
 		return before, nil
 	}
-	return &Download{id: place.snapshotID()}, nil
+	return &Download{id: pos.snapshotID()}, nil
 }
 
 // Request returns the FetchSnapshot request for the next chunk.
 func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotRequest {
 	req := kmsg.NewPtrFetchSnapshotRequest()
-	req.ClusterID, req.ReplicaID, req.MaxBytes = &self.ClusterID, self.NodeID, snapshotPiece
+	req.ClusterID, req.ReplicaID, req.MaxBytes = &self.ClusterID, self.NodeID, snapshotChunk
 	partition := kmsg.NewFetchSnapshotRequestTopicPartition()
 	partition.CurrentLeaderEpoch, partition.Position = epoch, int64(len(d.bytes))
 	partition.SnapshotID.EndOffset, partition.SnapshotID.Epoch = d.id.EndOffset, d.id.Epoch
@@ -51,26 +51,26 @@ func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotReques
 }
 
 // Take appends the chunk in a response and reports whether the file is complete.
-func (d *Download) Take(answer *kmsg.FetchSnapshotResponse) (whole bool, err error) {
-	if answer.ErrorCode != 0 {
-		return false, fmt.Errorf("FetchSnapshot failed with error code %d", answer.ErrorCode)
+func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err error) {
+	if response.ErrorCode != 0 {
+		return false, fmt.Errorf("FetchSnapshot failed with error code %d", response.ErrorCode)
 	}
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 		return false, errors.New("FetchSnapshot response does not have exactly one partition")
 	}
-	piece, position := &answer.Topics[0].Partitions[0], int64(len(d.bytes))
-	if piece.ErrorCode != 0 {
+	chunk, position := &response.Topics[0].Partitions[0], int64(len(d.bytes))
+	if chunk.ErrorCode != 0 {
 		d.bytes = nil // the snapshot or leader may have changed; restart
-		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position, piece.ErrorCode)
+		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position, chunk.ErrorCode)
 	}
-	if piece.SnapshotID.EndOffset != d.id.EndOffset || piece.SnapshotID.Epoch != d.id.Epoch || piece.Position != position {
+	if chunk.SnapshotID.EndOffset != d.id.EndOffset || chunk.SnapshotID.Epoch != d.id.Epoch || chunk.Position != position {
 		return false, errors.New("FetchSnapshot response has the wrong snapshot ID or position")
 	}
-	d.bytes = append(d.bytes, piece.Bytes...)
-	if int64(len(d.bytes)) >= piece.Size {
+	d.bytes = append(d.bytes, chunk.Bytes...)
+	if int64(len(d.bytes)) >= chunk.Size {
 		return true, nil
 	}
-	if len(piece.Bytes) == 0 {
+	if len(chunk.Bytes) == 0 {
 		return false, errors.New("FetchSnapshot response has an empty chunk")
 	}
 	return false, nil
@@ -101,7 +101,7 @@ func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, m
 	addr := m.address(leader)
 	delete(m.downloads, key)
 	m.mu.Unlock()
-	if err := m.fetchPieces(ctx, addr, int32(message.GetTerm()), d); err != nil {
+	if err := m.fetchChunks(ctx, addr, int32(message.GetTerm()), d); err != nil {
 		m.mu.Lock()
 		m.downloads[key] = d
 		m.mu.Unlock()
@@ -111,7 +111,7 @@ func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, m
 	return nil
 }
 
-func (m *Mesh) fetchPieces(ctx context.Context, addr string, epoch int32, d *Download) error {
+func (m *Mesh) fetchChunks(ctx context.Context, addr string, epoch int32, d *Download) error {
 	conn, err := m.dial(ctx, addr)
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (m *Mesh) fetchPieces(ctx context.Context, addr string, epoch int32, d *Dow
 	defer conn.Close()
 	for {
 		began := time.Now()
-		whole, err := m.fetchPiece(ctx, conn, epoch, d)
+		whole, err := m.fetchChunk(ctx, conn, epoch, d)
 		if err != nil || whole {
 			return err
 		}
@@ -132,7 +132,7 @@ func (m *Mesh) fetchPieces(ctx context.Context, addr string, epoch int32, d *Dow
 	}
 }
 
-func (m *Mesh) fetchPiece(ctx context.Context, conn *wire.Conn, epoch int32, d *Download) (whole bool, err error) {
+func (m *Mesh) fetchChunk(ctx context.Context, conn *wire.Conn, epoch int32, d *Download) (whole bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	resp, err := conn.Request(limited, d.Request(m.o.Identity, epoch))

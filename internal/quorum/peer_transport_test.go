@@ -37,8 +37,8 @@ func TestExitingLeaderIsProbedUntilConnectionRefused(t *testing.T) {
 		defer m.Close()
 		m.Attach(follower)
 		i := slices.IndexFunc(follower.Status().Voters, func(v Voter) bool { return v.VoterID == id })
-		lane := newLane(&peer{mesh: m, voter: follower.Status().Voters[i]}, false)
-		lane.examine()
+		sendQueue := newSendQueue(&peer{transport: m, voter: follower.Status().Voters[i]}, false)
+		sendQueue.probe()
 		synctest.Wait()
 		if leader := follower.Status().LeaderID; leader == id || dials != len(answers) {
 			t.Errorf("after %d looks the leader is %d", dials, leader)
@@ -74,7 +74,7 @@ func TestUnreachableVoterWarnsOnlyAfterStartupGrace(t *testing.T) {
 	m := NewMesh(MeshOptions{Logger: slog.New(slog.NewTextHandler(&logs, nil))})
 	defer m.Close()
 	start := time.Now()
-	q := &lane{peer: &peer{mesh: m}, graceEnd: start.Add(peerStartupGrace)}
+	q := &sendQueue{peer: &peer{transport: m}, graceEnd: start.Add(peerStartupGrace)}
 	expect := func(err error, after time.Duration, level string) {
 		t.Helper()
 		logs.Reset()

@@ -13,37 +13,37 @@ import (
 
 // isrChanges sends AlterPartition requests (KIP-497, KIP-903). Changes that arrive while one is in flight are batched
 // into the next.
-type inSyncChanges struct {
+type isrChanges struct {
 	do    func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	id    int32
 	epoch func() int64
 
 	mu      sync.Mutex
-	pending map[kafka.TopicIDPartition]inSyncChange
+	pending map[kafka.TopicIDPartition]isrChange
 	wake    chan struct{}
 }
 
-type inSyncChange struct {
+type isrChange struct {
 	change core.AlterPartition
 	done   func(core.AlterOutcome, core.LeaderAndISR)
 }
 
-func newInSyncChanges(id int32) *inSyncChanges {
-	return &inSyncChanges{id: id, pending: map[kafka.TopicIDPartition]inSyncChange{}, wake: make(chan struct{}, 1)}
+func newISRChanges(id int32) *isrChanges {
+	return &isrChanges{id: id, pending: map[kafka.TopicIDPartition]isrChange{}, wake: make(chan struct{}, 1)}
 }
 
 // AlterPartition queues an ISR change and later calls done with the result. It implements
 // replica.Options.AlterPartition.
 func (b *Broker) AlterPartition(topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
-	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, inSyncChange{change, done})
+	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, isrChange{change, done})
 }
 
 // add queues a change unless one with a newer partition epoch is queued, as can happen when an obsolete change is
 // retried.
-func (c *inSyncChanges) add(place kafka.TopicIDPartition, change inSyncChange) {
+func (c *isrChanges) add(key kafka.TopicIDPartition, change isrChange) {
 	c.mu.Lock()
-	if queued, ok := c.pending[place]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
-		c.pending[place] = change
+	if queued, ok := c.pending[key]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
+		c.pending[key] = change
 	}
 	c.mu.Unlock()
 	select {
@@ -53,24 +53,24 @@ func (c *inSyncChanges) add(place kafka.TopicIDPartition, change inSyncChange) {
 }
 
 // maxISRChanges keeps a request within the controller's decoding limits.
-const maxInSyncChanges = 1000
+const maxISRChanges = 1000
 
 // take dequeues the changes for the next request.
-func (c *inSyncChanges) take() map[kafka.TopicIDPartition]inSyncChange {
+func (c *isrChanges) take() map[kafka.TopicIDPartition]isrChange {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	batch := map[kafka.TopicIDPartition]inSyncChange{}
-	for place, change := range c.pending {
-		if len(batch) == maxInSyncChanges {
+	batch := map[kafka.TopicIDPartition]isrChange{}
+	for key, change := range c.pending {
+		if len(batch) == maxISRChanges {
 			break
 		}
-		batch[place] = change
-		delete(c.pending, place)
+		batch[key] = change
+		delete(c.pending, key)
 	}
 	return batch
 }
 
-func (c *inSyncChanges) run(ctx context.Context) {
+func (c *isrChanges) run(ctx context.Context) {
 	for {
 		select {
 		case <-c.wake:
@@ -84,23 +84,23 @@ func (c *inSyncChanges) run(ctx context.Context) {
 }
 
 // alterPartitionTimeout limits one request. Its changes are then retried if still current.
-const inSyncTimeout = 10 * time.Second
+const alterPartitionTimeout = 10 * time.Second
 
 // send sends one batch and completes its changes. Those missing from the response are retriable.
-func (c *inSyncChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]inSyncChange) {
-	limited, cancel := context.WithTimeout(ctx, inSyncTimeout)
+func (c *isrChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]isrChange) {
+	limited, cancel := context.WithTimeout(ctx, alterPartitionTimeout)
 	defer cancel()
 	resp, err := c.do(limited, c.request(batch))
 	if ctx.Err() != nil {
 		return
 	}
 	if err == nil {
-		if answer := resp.(*kmsg.AlterPartitionResponse); answer.ErrorCode == 0 {
-			for _, topic := range answer.Topics {
+		if response := resp.(*kmsg.AlterPartitionResponse); response.ErrorCode == 0 {
+			for _, topic := range response.Topics {
 				for _, p := range topic.Partitions {
-					place := kafka.TopicIDPartition{TopicID: topic.TopidID, Partition: p.Partition}
-					if one, ok := batch[place]; ok {
-						delete(batch, place)
+					key := kafka.TopicIDPartition{TopicID: topic.TopidID, Partition: p.Partition}
+					if one, ok := batch[key]; ok {
+						delete(batch, key)
 						one.done(core.AlterOutcomeOf(p.ErrorCode), core.LeaderAndISR{
 							Leader: p.LeaderID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch, ISR: p.ISR, Recovering: p.LeaderRecoveryState == 1,
 						})
@@ -114,11 +114,11 @@ func (c *inSyncChanges) send(ctx context.Context, batch map[kafka.TopicIDPartiti
 	}
 }
 
-func (c *inSyncChanges) request(batch map[kafka.TopicIDPartition]inSyncChange) *kmsg.AlterPartitionRequest {
+func (c *isrChanges) request(batch map[kafka.TopicIDPartition]isrChange) *kmsg.AlterPartitionRequest {
 	req := kmsg.NewPtrAlterPartitionRequest()
 	req.BrokerID, req.BrokerEpoch = c.id, c.epoch()
 	topics := map[kafka.UUID][]kmsg.AlterPartitionRequestTopicPartition{}
-	for place, one := range batch {
+	for key, one := range batch {
 		p := kmsg.NewAlterPartitionRequestTopicPartition()
 		p.Partition, p.LeaderEpoch, p.PartitionEpoch = one.change.Partition, one.change.LeaderEpoch, one.change.PartitionEpoch
 		for _, m := range one.change.NewISR {
@@ -127,7 +127,7 @@ func (c *inSyncChanges) request(batch map[kafka.TopicIDPartition]inSyncChange) *
 			p.NewEpochISR = append(p.NewEpochISR, member)
 			p.NewISR = append(p.NewISR, m.ID) // for versions before 3
 		}
-		topics[place.TopicID] = append(topics[place.TopicID], p)
+		topics[key.TopicID] = append(topics[key.TopicID], p)
 	}
 	for id, partitions := range topics {
 		t := kmsg.NewAlterPartitionRequestTopic()

@@ -41,7 +41,7 @@ const (
 	// peerQueueBytes limits one send queue. Excess messages are dropped, and raft resends them.
 	peerQueueBytes = 16 << 20
 	// probeBackoffMax is the longest delay between connection attempts in probe.
-	examineFor = 128 * time.Millisecond
+	probeBackoffMax = 128 * time.Millisecond
 	// peerBackoff and peerBackoffMax bound the exponential backoff for an unreachable voter.
 	peerBackoff, peerBackoffMax = 20 * time.Millisecond, 500 * time.Millisecond
 	// peerIdle is the idle timeout of a connection to a voter.
@@ -70,12 +70,12 @@ type Mesh struct {
 	// downloads holds interrupted snapshot transfers, by the sender's raft ID.
 	downloads map[uint64]*Download
 	formation *Formation    // nil unless a quorum is being formed
-	heard     chan struct{} // signaled when formation receives a statement
+	observed  chan struct{} // signaled when formation receives a statement
 }
 
 // NewPeerTransport returns a transport with no peers.
 func NewMesh(o MeshOptions) *Mesh {
-	m := &Mesh{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, heard: make(chan struct{}, 1)}
+	m := &Mesh{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1)}
 	m.self = Voter{VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
@@ -130,10 +130,10 @@ func (m *Mesh) peerOf(v Voter) *peer {
 	id := raftIDOf(v)
 	p := m.peers[id]
 	if p == nil {
-		p = &peer{mesh: m, voter: v}
-		p.messages = newLane(p, false)
+		p = &peer{transport: m, voter: v}
+		p.messages = newSendQueue(p, false)
 		p.messages.graceEnd = time.Now().Add(peerStartupGrace)
-		p.snapshots = newLane(p, true)
+		p.snapshots = newSendQueue(p, true)
 		m.peers[id] = p
 		m.running.Go(p.messages.run)
 		m.running.Go(p.snapshots.run)
@@ -178,7 +178,7 @@ func (m *Mesh) Reach(ctx context.Context, v Voter) error {
 	if addr == "" {
 		return fmt.Errorf("%w: it names no listener among %v", ErrVoterUnreachable, m.o.Listeners)
 	}
-	resp, err := m.greet(ctx, addr)
+	resp, err := m.identify(ctx, addr)
 	if err == nil {
 		err = m.check(v, resp)
 	}
@@ -217,7 +217,7 @@ func (m *Mesh) CheckNoTwin(ctx context.Context, s *Status) error {
 	addr, own := m.address(voter), m.statement()
 	m.mu.Unlock()
 	// A copy may advertise the same endpoints. But until Attach, a restarted process does not state Formed.
-	resp, err := m.greet(ctx, addr)
+	resp, err := m.identify(ctx, addr)
 	if err == nil && m.check(voter, resp) == nil && (resp.Formed != own.Formed || !bytes.Equal(resp.Self, own.Self)) {
 		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory", m.o.Identity, addr)
 	}
@@ -230,7 +230,7 @@ func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error
 	self := m.o.Identity
 	replaced := func(v Voter) bool { return v.VoterID == self.NodeID && v.VoterDirectoryID != self.DirectoryID }
 	for _, addr := range addresses {
-		resp, err := m.greet(ctx, addr)
+		resp, err := m.identify(ctx, addr)
 		if err != nil || resp.ClusterID != self.ClusterID {
 			continue
 		}
@@ -243,7 +243,7 @@ func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error
 }
 
 // identify sends an empty request to learn the identity of the controller at addr.
-func (m *Mesh) greet(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
+func (m *Mesh) identify(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	conn, err := m.dial(limited, addr)
@@ -298,7 +298,7 @@ func (m *Mesh) request(messages [][]byte) *wire.QuorumPeerRequest {
 // Serve handles a QuorumPeer request. It blocks while the host is busy and while a snapshot downloads, so the response
 // reports whether the transfer succeeded.
 func (m *Mesh) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.QuorumPeerResponse {
-	err := m.take(ctx, req)
+	err := m.receive(ctx, req)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.statement()
@@ -314,13 +314,13 @@ func (m *Mesh) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.Quo
 	return resp
 }
 
-func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
+func (m *Mesh) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	from := Identity{ClusterID: req.ClusterID, NodeID: req.NodeID, DirectoryID: req.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID {
 		return ErrInconsistentClusterID
 	}
 	m.mu.Lock()
-	m.hear(from, Statement{Voters: req.Voters, Formed: req.Formed, Self: req.Self})
+	m.observe(from, Statement{Voters: req.Voters, Formed: req.Formed, Self: req.Self})
 	host := m.host
 	m.mu.Unlock()
 	switch {
@@ -342,7 +342,7 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 		return err
 	}
 	if one, ok := (Statement{Self: req.Self}).Who(from); ok {
-		if err := host.meet(ctx, one); err != nil {
+		if err := host.addPeer(ctx, one); err != nil {
 			return err
 		}
 	}
@@ -359,20 +359,20 @@ func (m *Mesh) take(ctx context.Context, req *wire.QuorumPeerRequest) error {
 
 // peer holds the send queues for one voter.
 type peer struct {
-	mesh      *Mesh
+	transport *Mesh
 	voter     Voter // mesh.mu guards it
-	messages  *lane
-	snapshots *lane
+	messages  *sendQueue
+	snapshots *sendQueue
 }
 
 func (p *peer) target() (Voter, string) {
-	p.mesh.mu.Lock()
-	defer p.mesh.mu.Unlock()
-	return p.voter, p.mesh.address(p.voter)
+	p.transport.mu.Lock()
+	defer p.transport.mu.Unlock()
+	return p.voter, p.transport.address(p.voter)
 }
 
 // sendQueue is a queue of messages to one voter, with its own connection and goroutine.
-type lane struct {
+type sendQueue struct {
 	peer     *peer
 	snapshot bool // carries snapshots, which have no timeout
 
@@ -383,17 +383,17 @@ type lane struct {
 	wake    chan struct{}
 
 	// Owned by the run goroutine.
-	conn     *wire.Conn
-	pause    time.Duration // current backoff
-	trouble  string        // last logged error
-	graceEnd time.Time     // end of peerStartupGrace; zero once the voter has been reached
+	conn      *wire.Conn
+	pause     time.Duration // current backoff
+	lastError string        // last logged error
+	graceEnd  time.Time     // end of peerStartupGrace; zero once the voter has been reached
 }
 
-func newLane(p *peer, snapshot bool) *lane {
-	return &lane{peer: p, snapshot: snapshot, wake: make(chan struct{}, 1)}
+func newSendQueue(p *peer, snapshot bool) *sendQueue {
+	return &sendQueue{peer: p, snapshot: snapshot, wake: make(chan struct{}, 1)}
 }
 
-func (l *lane) add(messages []*pb.Message) {
+func (l *sendQueue) add(messages []*pb.Message) {
 	if len(messages) == 0 {
 		return
 	}
@@ -414,7 +414,7 @@ func (l *lane) add(messages []*pb.Message) {
 }
 
 // take dequeues the messages for the next request and reports whether any were dropped.
-func (l *lane) take() (batch [][]byte, lost bool) {
+func (l *sendQueue) take() (batch [][]byte, lost bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	size, n := 0, 0
@@ -428,17 +428,17 @@ func (l *lane) take() (batch [][]byte, lost bool) {
 }
 
 // drop discards the queued messages, which would be stale by the time the voter is reachable.
-func (l *lane) drop() {
+func (l *sendQueue) drop() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.waiting, l.bytes, l.lost = nil, 0, false
 }
 
-func (l *lane) run() {
-	m := l.peer.mesh
+func (l *sendQueue) run() {
+	m := l.peer.transport
 	idle := time.NewTimer(peerIdle)
 	defer idle.Stop()
-	defer l.hangUp()
+	defer l.disconnect()
 	for {
 		batch, lost := l.take()
 		if lost {
@@ -464,20 +464,20 @@ func (l *lane) run() {
 			return
 		case <-l.wake:
 		case <-ended:
-			l.hangUp()
-			l.examine()
+			l.disconnect()
+			l.probe()
 		case <-idle.C:
-			l.hangUp()
+			l.disconnect()
 		}
 	}
 }
 
 // probe reconnects after a voter closes its connection. ECONNREFUSED means that the process has exited, so the host can
 // skip the election timeout. Other errors are retried, because an exiting process may briefly keep its listener open.
-func (l *lane) examine() {
-	m := l.peer.mesh
+func (l *sendQueue) probe() {
+	m := l.peer.transport
 	voter, addr := l.peer.target()
-	for pause := time.Millisecond; pause <= examineFor; pause *= 2 {
+	for pause := time.Millisecond; pause <= probeBackoffMax; pause *= 2 {
 		conn, err := m.dial(m.ctx, addr)
 		if err == nil {
 			l.conn = conn
@@ -502,7 +502,7 @@ func (l *lane) examine() {
 	}
 }
 
-func (l *lane) hangUp() {
+func (l *sendQueue) disconnect() {
 	if l.conn != nil {
 		l.conn.Close()
 		l.conn = nil
@@ -510,8 +510,8 @@ func (l *lane) hangUp() {
 }
 
 // deliver sends one request and waits for the response. It reports another directory at the voter's address.
-func (l *lane) deliver(batch [][]byte) error {
-	m := l.peer.mesh
+func (l *sendQueue) deliver(batch [][]byte) error {
+	m := l.peer.transport
 	voter, addr := l.peer.target()
 	if addr == "" {
 		return errors.New("its address is not known")
@@ -569,15 +569,15 @@ func (m *Mesh) check(voter Voter, resp *wire.QuorumPeerResponse) error {
 }
 
 // failed drops the queued messages, notifies raft and backs off.
-func (l *lane) failed(err error) {
-	m := l.peer.mesh
-	stood := l.conn != nil
-	l.hangUp()
+func (l *sendQueue) failed(err error) {
+	m := l.peer.transport
+	wasConnected := l.conn != nil
+	l.disconnect()
 	if m.ctx.Err() != nil {
 		return
 	}
-	if stood {
-		l.examine()
+	if wasConnected {
+		l.probe()
 	}
 	l.logFailure(err, time.Now())
 	l.drop()
@@ -594,38 +594,38 @@ func (l *lane) failed(err error) {
 
 // logFailure logs a failed request unless it repeats the previous message. A voter that has never been reached may
 // still be starting, so it causes a warning only after peerStartupGrace.
-func (l *lane) logFailure(err error, now time.Time) {
+func (l *sendQueue) logFailure(err error, now time.Time) {
 	level, msg := slog.LevelWarn, "voter unreachable"
 	if now.Before(l.graceEnd) && !errors.Is(err, errIdentityMismatch) {
 		level, msg = slog.LevelInfo, "waiting for voter to start"
 	}
-	if line := msg + ": " + err.Error(); line != l.trouble {
-		l.trouble = line
-		m := l.peer.mesh
+	if line := msg + ": " + err.Error(); line != l.lastError {
+		l.lastError = line
+		m := l.peer.transport
 		voter, addr := l.peer.target()
 		m.o.Logger.Log(m.ctx, level, msg, "voter", voter.VoterID, "address", addr, "cause", err.Error())
 	}
 }
 
-func (l *lane) reached() {
+func (l *sendQueue) reached() {
 	l.pause, l.graceEnd = 0, time.Time{}
 	if l.snapshot {
-		m := l.peer.mesh
+		m := l.peer.transport
 		m.mu.Lock()
 		host, voter := m.host, l.peer.voter
 		m.mu.Unlock()
 		_ = host.SnapshotDelivered(voter) // fails only if the host is closed
 	}
-	if l.trouble != "" {
+	if l.lastError != "" {
 		voter, addr := l.peer.target()
-		l.peer.mesh.o.Logger.Info("voter reachable", "voter", voter.VoterID, "address", addr)
-		l.trouble = ""
+		l.peer.transport.o.Logger.Info("voter reachable", "voter", voter.VoterID, "address", addr)
+		l.lastError = ""
 	}
 }
 
 // report notifies raft that messages were lost.
-func (l *lane) report() {
-	m := l.peer.mesh
+func (l *sendQueue) report() {
+	m := l.peer.transport
 	m.mu.Lock()
 	host, voter := m.host, l.peer.voter
 	m.mu.Unlock()
