@@ -19,9 +19,8 @@ const (
 	assignmentBackoffMax  = 10 * time.Second
 )
 
-// assignments tells the controller in which directory each replica is, where the
-// metadata say otherwise (KIP-858). The newest word about a replica counts; one
-// request is in flight at a time.
+// assignments sends replicas' directory assignments to the controller (KIP-858). The latest assignment per replica
+// wins, and one request is in flight at a time.
 type assignments struct {
 	do     func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	id     int32
@@ -37,10 +36,10 @@ func newAssignments(id int32, logger *slog.Logger) *assignments {
 	return &assignments{id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1)}
 }
 
-// add notes that a replica is in dir. It does not block.
-func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
+// add queues an assignment without blocking.
+func (a *assignments) add(key kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
-	a.pending[place] = dir
+	a.pending[key] = dir
 	a.mu.Unlock()
 	select {
 	case a.wake <- struct{}{}:
@@ -48,30 +47,30 @@ func (a *assignments) add(place kafka.TopicIDPartition, dir kafka.UUID) {
 	}
 }
 
-// take copies the next request's worth of what is to be told.
+// take returns the assignments for the next request, leaving them queued.
 func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	batch := map[kafka.TopicIDPartition]kafka.UUID{}
-	for place, dir := range a.pending {
+	for key, dir := range a.pending {
 		if len(batch) == assignmentsPerRequest {
 			break
 		}
-		batch[place] = dir
+		batch[key] = dir
 	}
 	return batch
 }
 
-// settled drops what was told, unless something newer is known of it.
-func (a *assignments) settled(place kafka.TopicIDPartition, dir kafka.UUID) {
+// settled dequeues a completed assignment unless a newer one has replaced it.
+func (a *assignments) settled(key kafka.TopicIDPartition, dir kafka.UUID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.pending[place] == dir {
-		delete(a.pending, place)
+	if a.pending[key] == dir {
+		delete(a.pending, key)
 	}
 }
 
-// run tells the controller until ctx ends.
+// run sends queued assignments until ctx is done.
 func (a *assignments) run(ctx context.Context) {
 	delay := assignmentBackoff
 	for {
@@ -98,32 +97,31 @@ func (a *assignments) run(ctx context.Context) {
 	}
 }
 
-// send tells one batch, and says whether all of it is settled.
+// send sends one batch and reports whether no retry is needed.
 func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition]kafka.UUID) bool {
 	resp, err := a.do(ctx, a.request(batch))
 	if err != nil {
 		return false
 	}
-	answer := resp.(*kmsg.AssignReplicasToDirsResponse)
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
-		a.logger.Warn("the controller refuses the places of replicas, trying again", "replicas", len(batch), "cause", err)
+	response := resp.(*kmsg.AssignReplicasToDirsResponse)
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		a.logger.Warn("AssignReplicasToDirs failed; retrying", "replicas", len(batch), "cause", err)
 		return false
 	}
 	all := true
-	for _, dir := range answer.Directories {
+	for _, dir := range response.Directories {
 		for _, topic := range dir.Topics {
 			for _, p := range topic.Partitions {
-				place := kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: p.Partition}
+				key := kafka.TopicIDPartition{TopicID: topic.TopicID, Partition: p.Partition}
 				switch err := kerr.ErrorForCode(p.ErrorCode); err {
 				case nil:
 				case kerr.UnknownTopicID, kerr.UnknownTopicOrPartition, kerr.NotLeaderForPartition:
-					// The replica is not this broker's any more: there is nothing left to tell.
-					a.logger.Info("place of a replica is of no interest any more", "topic_id", place.TopicID, "partition", place.Partition, "cause", err)
+					a.logger.Info("dropping directory assignment: replica is no longer on this broker", "topicId", key.TopicID, "partition", key.Partition, "cause", err)
 				default:
 					all = false
 					continue
 				}
-				a.settled(place, dir.ID)
+				a.settled(key, dir.ID)
 			}
 		}
 	}
@@ -134,11 +132,11 @@ func (a *assignments) request(batch map[kafka.TopicIDPartition]kafka.UUID) *kmsg
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = a.id, a.epoch()
 	byDir := map[kafka.UUID]map[kafka.UUID][]int32{}
-	for place, dir := range batch {
+	for key, dir := range batch {
 		if byDir[dir] == nil {
 			byDir[dir] = map[kafka.UUID][]int32{}
 		}
-		byDir[dir][place.TopicID] = append(byDir[dir][place.TopicID], place.Partition)
+		byDir[dir][key.TopicID] = append(byDir[dir][key.TopicID], key.Partition)
 	}
 	for dir, topics := range byDir {
 		d := kmsg.NewAssignReplicasToDirsRequestDirectory()

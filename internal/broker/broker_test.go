@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// published notes the images a broker hands to its parts.
+// published records the images that a broker publishes.
 type published struct {
 	mu     sync.Mutex
 	images []*metadata.Image
@@ -66,17 +66,17 @@ func hasTopic(name string) func(*metadata.Image) bool {
 
 func startBroker(t *testing.T, f *fakeController) (*Broker, *published) {
 	t.Helper()
-	return startBrokerThatTells(t, f, nil)
+	return startBrokerWithHealth(t, f, nil)
 }
 
-func startBrokerThatTells(t *testing.T, f *fakeController, onStanding func(string)) (*Broker, *published) {
+func startBrokerWithHealth(t *testing.T, f *fakeController, onHealthChange func(string)) (*Broker, *published) {
 	t.Helper()
 	p := &published{moved: make(chan struct{})}
 	b := New(Options{
 		NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 		Controllers:       []Controller{{ID: -1, Addr: f.listener.Addr().String()}},
 		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second, QuorumRequestTimeout: 2 * time.Second,
-		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onStanding,
+		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onHealthChange,
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	b.Start()
@@ -93,7 +93,7 @@ func unfenced() metadata.Record {
 	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77}
 }
 
-// registered is the same as the controller first writes it.
+// registered is that registration while still fenced.
 func registered() metadata.Record {
 	return &metadata.RegisterBrokerRecord{BrokerID: 9, IncarnationID: kafka.UUID{1}, BrokerEpoch: 77, Fenced: true}
 }
@@ -102,9 +102,8 @@ func topic(name string, id byte) metadata.Record {
 	return &metadata.TopicRecord{Name: name, TopicID: kafka.UUID{0: 1, 15: id}}
 }
 
-// A broker becomes ready once it is registered, has published an image and is
-// unfenced, though the first controller it asks is not active yet; producer ids come
-// from blocks that the controller gives.
+// A broker becomes ready after registering, publishing an image and being unfenced, even if the controller is initially
+// inactive. It then allocates producer IDs.
 func TestBrokerBecomesReady(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -159,8 +158,8 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 	}
 }
 
-// E-017: nothing is applied before the image has this process's own registration: what is older names this broker as
-// the leader of epochs in which an earlier process of it led.
+// E-017: no image is published before this incarnation's registration, because older images would resume the previous
+// incarnation's leader epochs.
 func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -181,9 +180,8 @@ func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
 	}
 }
 
-// The first image has all that was committed when it could be made, also what came
-// after the snapshot that a starting broker is given: partitions on disk that it did
-// not name would be taken for strays.
+// The first image includes the committed records after the snapshot. Otherwise newer partitions on disk would be
+// treated as strays.
 func TestFirstImageHasCaughtUp(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -225,8 +223,9 @@ func TestM042_transaction_is_published_whole(t *testing.T) {
 	}
 }
 
-// Uncommitted batches are fetched and not applied; when the leader takes them back, the observer truncates and goes on with what replaced them.
-func TestM041_uncommitted_batches_taken_back(t *testing.T) {
+// Uncommitted batches are not applied. If the leader truncates them, the observer does too and applies their
+// replacements.
+func TestM041_uncommitted_batches_are_truncated(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), registered())
@@ -250,8 +249,7 @@ func TestM041_uncommitted_batches_taken_back(t *testing.T) {
 	}
 }
 
-// A snapshot is fetched in pieces cut anywhere and replaces the image; one that lacks
-// its footer is not adopted.
+// A snapshot fetched in arbitrary chunks replaces the image, unless its footer is missing.
 func TestSnapshotReplacesTheImage(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -300,20 +298,19 @@ func snapshotOf(t *testing.T, records ...metadata.Record) []byte {
 	return join(header, b.Bytes(), snapshotFooter())
 }
 
-// A new quorum epoch is adopted from the answer, and a refused heartbeat is told to
-// whoever asks why the broker is not well.
-func TestBrokerFollowsEpochsAndSaysWhyItIsRefused(t *testing.T) {
+// A broker adopts a new quorum epoch from a response, and reports rejected heartbeats as a health problem.
+func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), unfenced())
 	told := make(chan string, 8)
-	b, p := startBrokerThatTells(t, f, func(trouble string) { told <- trouble })
+	b, p := startBrokerWithHealth(t, f, func(problem string) { told <- problem })
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
 	if err := b.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
-	f.leadAnew()
+	f.nextEpoch()
 	f.append(true, topic("a", 1))
 	p.until(t, "topic a exists", hasTopic("a"))
 	if id, epoch := b.QuorumLeader(); id != 1 || epoch != 2 {
@@ -325,9 +322,9 @@ func TestBrokerFollowsEpochsAndSaysWhyItIsRefused(t *testing.T) {
 	}{{77, "STALE_BROKER_EPOCH"}, {0, ""}} {
 		f.change(func() { f.heartbeatCode = step.code })
 		select {
-		case trouble := <-told:
-			if !strings.Contains(trouble, step.want) || step.want == "" && trouble != "" {
-				t.Fatalf("told %q, want %q", trouble, step.want)
+		case problem := <-told:
+			if !strings.Contains(problem, step.want) || step.want == "" && problem != "" {
+				t.Fatalf("told %q, want %q", problem, step.want)
 			}
 		case <-ctx.Done():
 			t.Fatalf("code %d was not told", step.code)
@@ -338,8 +335,7 @@ func TestBrokerFollowsEpochsAndSaysWhyItIsRefused(t *testing.T) {
 	}
 }
 
-// A broker that is refused because it does not serve a feature at its finalized level says which, and gets in when the
-// feature is lowered.
+// A broker rejected for an unsupported feature level names the feature, and registers once it is downgraded.
 func TestUnservedFeatureIsNamed(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -362,8 +358,7 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 	}
 }
 
-// A record that does not fit the image ends the process: going on would show clients
-// another cluster than the controller's.
+// A record that cannot be replayed is fatal, because the image would diverge from the controller's.
 func TestRecordThatDoesNotFitIsFatal(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
@@ -375,12 +370,11 @@ func TestRecordThatDoesNotFitIsFatal(t *testing.T) {
 	}
 }
 
-// Places of replicas reach the controller, though it refuses them at first, and the
-// newest word about a replica is the one it keeps.
-func TestPlacesOfReplicasAreTold(t *testing.T) {
+// Directory assignments are retried until the controller accepts them, and the latest per replica wins.
+func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
-	f.refusePlaces = 1
+	f.rejectAssignments = 1
 	f.append(true, version(), unfenced())
 	b, _ := startBroker(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -396,8 +390,8 @@ func TestPlacesOfReplicasAreTold(t *testing.T) {
 	deadline := time.After(10 * time.Second)
 	for {
 		f.mu.Lock()
-		told, grown := len(f.places), f.grown
-		newest := f.places[kafka.TopicIDPartition{TopicID: kafka.UUID{0: 7}, Partition: 5}]
+		told, grown := len(f.assigned), f.grown
+		newest := f.assigned[kafka.TopicIDPartition{TopicID: kafka.UUID{0: 7}, Partition: 5}]
 		f.mu.Unlock()
 		if told == 3000 {
 			if newest != two {
@@ -413,10 +407,10 @@ func TestPlacesOfReplicasAreTold(t *testing.T) {
 	}
 }
 
-// A failed log directory that the controller does not take note of in time ends the broker; one that it has does not.
+// A broker fails only if the controller does not acknowledge a failed log directory in time.
 func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 	t.Parallel()
-	for _, refused := range []bool{false, true} {
+	for _, rejected := range []bool{false, true} {
 		f := newFakeController(t)
 		b, p := startBroker(t, f)
 		f.append(true, version(), topic("a", 1), unfenced())
@@ -424,17 +418,17 @@ func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 		if err := b.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if refused {
+		if rejected {
 			f.change(func() { f.heartbeatCode = kerr.NotController.Code })
 		}
 		b.SetOfflineDirs([][16]byte{{9}})
 		select {
 		case err := <-b.Failed():
-			if !refused || !strings.Contains(err.Error(), "log.dir.failure.timeout.ms") {
-				t.Errorf("refused %v: %v", refused, err)
+			if !rejected || !strings.Contains(err.Error(), "log.dir.failure.timeout.ms") {
+				t.Errorf("refused %v: %v", rejected, err)
 			}
 		case <-time.After(2 * time.Second):
-			if refused {
+			if rejected {
 				t.Error("the broker goes on")
 			}
 		}

@@ -20,24 +20,23 @@ import (
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// FollowOptions say how this broker fetches from leaders: the settings replica.fetch.*.
+// FollowOptions holds the replica.fetch.* settings.
 type FollowOptions struct {
-	Listener         string // by which brokers reach each other
+	Listener         string // inter-broker listener name
 	MaxWait          time.Duration
 	MinBytes         int32
 	MaxBytes         int32 // per partition
 	ResponseMaxBytes int32
-	SocketTimeout    time.Duration // replica.socket.timeout.ms, beside MaxWait
+	SocketTimeout    time.Duration // replica.socket.timeout.ms, added to MaxWait
 	ReceiveBuffer    int           // replica.socket.receive.buffer.bytes; 0: sized by the kernel
 }
 
-// Leader makes an endpoint of another broker, as replica.Options.Leader wants it.
+// Leader returns an endpoint for fetching from broker id, for use in replica.Options.Leader.
 func (b *Broker) Leader(id int32, o FollowOptions) replica.Leader {
 	return &leaderEndpoint{broker: b, id: id, o: o}
 }
 
-// leaderEndpoint copies partitions from another broker over one connection, with a fetch session (KIP-227): what has not
-// changed since the last request is not said again.
+// leaderEndpoint fetches from a remote leader over one connection, using an incremental fetch session (KIP-227).
 type leaderEndpoint struct {
 	broker *Broker
 	id     int32
@@ -46,11 +45,11 @@ type leaderEndpoint struct {
 	conn    *wire.Conn
 	session int32 // 0: none yet
 	epoch   int32 // of the next request in the session
-	told    map[kafka.TopicIDPartition]replica.FollowQuery
-	room    []byte // holds the records of the last fetch, and then those of the next
+	sent    map[kafka.TopicIDPartition]replica.FollowQuery
+	buf     []byte // response buffer, reused across fetches
 }
 
-var errLeaderUnknown = errors.New("it is not registered, or has no listener for brokers")
+var errLeaderUnknown = errors.New("broker is unregistered, fenced or has no inter-broker listener")
 
 func (l *leaderEndpoint) connect(ctx context.Context) error {
 	if l.conn != nil {
@@ -91,65 +90,65 @@ func (l *leaderEndpoint) Close() {
 		l.conn.Close()
 		l.conn = nil
 	}
-	l.beginAnew()
+	l.resetSession()
 }
 
-// beginAnew makes the next request one for a new session. It names the old one, if the leader may still keep that, which
-// ends it: it would take a place from others until it is old.
-func (l *leaderEndpoint) beginAnew() { l.epoch, l.told = 0, nil }
+// resetSession makes the next request a full fetch. It keeps the session ID so that the leader frees the old cache
+// slot.
+func (l *leaderEndpoint) resetSession() { l.epoch, l.sent = 0, nil }
 
-// forgetSession is beginAnew where the leader has no session of ours.
-func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.told = 0, 0, nil }
+// forgetSession is like resetSession, for when the leader no longer has the session.
+func (l *leaderEndpoint) forgetSession() { l.session, l.epoch, l.sent = 0, 0, nil }
 
-func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, room *[]byte) (kmsg.Response, error) {
+func (l *leaderEndpoint) request(ctx context.Context, req kmsg.Request, wait time.Duration, buf *[]byte) (kmsg.Response, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
 	limited, cancel := context.WithTimeout(ctx, wait+l.o.SocketTimeout)
 	defer cancel()
-	resp, err := l.conn.RequestInto(limited, req, room)
+	resp, err := l.conn.RequestInto(limited, req, buf)
 	if err != nil {
-		l.Close() // an answer that is not waited for would hold up the next
+		l.Close() // the abandoned response would block the next request
 		return nil, err
 	}
 	return resp, nil
 }
 
-// Fetch is replica.Leader's.
-func (l *leaderEndpoint) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]replica.Followed, error) {
+// Fetch implements replica.Leader.
+func (l *leaderEndpoint) Fetch(ctx context.Context, requested []replica.FollowQuery) ([]replica.Followed, error) {
 	if err := l.connect(ctx); err != nil {
 		return nil, err
 	}
-	resp, err := l.request(ctx, l.fetchRequest(asked), l.o.MaxWait, &l.room)
+	resp, err := l.request(ctx, l.fetchRequest(requested), l.o.MaxWait, &l.buf)
 	if err != nil {
 		return nil, err
 	}
-	answer := resp.(*kmsg.FetchResponse)
-	if len(answer.Topics) == 0 {
-		l.room = nil // an idle follower does not keep the megabytes that it needed to catch up
+	response := resp.(*kmsg.FetchResponse)
+	if len(response.Topics) == 0 {
+		l.buf = nil // an idle follower does not keep the megabytes that it needed to catch up
 	}
-	return l.take(answer)
+	return l.handleResponse(response)
 }
 
-// take is what an answer says, of the session too.
-func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, error) {
-	if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
-		l.beginAnew()
+// handleResponse updates the session state and converts the partition results.
+func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica.Followed, error) {
+	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
+		l.resetSession()
 		switch {
 		case errors.Is(err, kerr.FetchSessionIDNotFound):
 			l.forgetSession()
-			return nil, nil // the next request begins a new one
+			return nil, nil // the next request creates a session
 		case errors.Is(err, kerr.InvalidFetchSessionEpoch), errors.Is(err, kerr.FetchSessionTopicIDError):
 			return nil, nil
 		}
 		return nil, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	if l.session = answer.SessionID; l.session == 0 {
-		l.forgetSession() // the leader keeps none for us
+	if l.session = response.SessionID; l.session == 0 {
+		l.forgetSession() // the leader did not create a session
 	}
 	var out []replica.Followed
-	for i := range answer.Topics {
-		t := &answer.Topics[i]
+	for i := range response.Topics {
+		t := &response.Topics[i]
 		for k := range t.Partitions {
 			p := &t.Partitions[k]
 			f := replica.Followed{TopicID: t.TopicID, Partition: p.Partition, HighWatermark: p.HighWatermark, LogStart: p.LogStartOffset, Records: p.RecordBatches}
@@ -163,8 +162,8 @@ func (l *leaderEndpoint) take(answer *kmsg.FetchResponse) ([]replica.Followed, e
 	return out, nil
 }
 
-// fetchRequest is the next request: all of asked where there is no session, else what has changed.
-func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRequest {
+// fetchRequest builds a full fetch if there is no session, and otherwise an incremental one.
+func (l *leaderEndpoint) fetchRequest(requested []replica.FollowQuery) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID, req.ReplicaState.ID, req.ReplicaState.Epoch = l.broker.opts.NodeID, l.broker.opts.NodeID, l.broker.Epoch()
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(l.o.MaxWait.Milliseconds()), l.o.MinBytes, l.o.ResponseMaxBytes
@@ -173,11 +172,11 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	if l.epoch <= 0 {
 		l.epoch = 1
 	}
-	told := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(asked))
-	for _, q := range asked {
+	sent := make(map[kafka.TopicIDPartition]replica.FollowQuery, len(requested))
+	for _, q := range requested {
 		key := kafka.TopicIDPartition{TopicID: q.TopicID, Partition: q.Partition}
-		told[key] = q
-		if before, ok := l.told[key]; ok && before == q {
+		sent[key] = q
+		if before, ok := l.sent[key]; ok && before == q {
 			continue
 		}
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].TopicID != [16]byte(q.TopicID) {
@@ -192,8 +191,8 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 		t.Partitions = append(t.Partitions, p)
 	}
 	var gone []kafka.TopicIDPartition
-	for key := range l.told {
-		if _, ok := told[key]; !ok {
+	for key := range l.sent {
+		if _, ok := sent[key]; !ok {
 			gone = append(gone, key)
 		}
 	}
@@ -203,17 +202,17 @@ func (l *leaderEndpoint) fetchRequest(asked []replica.FollowQuery) *kmsg.FetchRe
 	for _, key := range gone {
 		if n := len(req.ForgottenTopics); n == 0 || req.ForgottenTopics[n-1].TopicID != [16]byte(key.TopicID) {
 			t := kmsg.NewFetchRequestForgottenTopic()
-			t.Topic, t.TopicID = l.told[key].Topic, key.TopicID
+			t.Topic, t.TopicID = l.sent[key].Topic, key.TopicID
 			req.ForgottenTopics = append(req.ForgottenTopics, t)
 		}
 		t := &req.ForgottenTopics[len(req.ForgottenTopics)-1]
 		t.Partitions = append(t.Partitions, key.Partition)
 	}
-	l.told = told
+	l.sent = sent
 	return req
 }
 
-// Offset is replica.Leader's.
+// Offset implements replica.Leader.
 func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -227,19 +226,19 @@ func (l *leaderEndpoint) Offset(ctx context.Context, q replica.FollowQuery, time
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	answer := resp.(*kmsg.ListOffsetsResponse)
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to ListOffsets does not hold exactly one partition", core.ErrLeaderFailed)
+	response := resp.(*kmsg.ListOffsetsResponse)
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
+		return unknown, fmt.Errorf("%w: ListOffsets response does not have exactly one partition", core.ErrLeaderFailed)
 	}
-	one := &answer.Topics[0].Partitions[0]
+	one := &response.Topics[0].Partitions[0]
 	return known(one.Offset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
-// EndOffset is replica.Leader's.
+// EndOffset implements replica.Leader.
 func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	if epoch < 0 {
-		return unknown, nil // nobody knows where that ends; some brokers would answer nonsense to -2
+		return unknown, nil // undefined epoch; some brokers mishandle -2
 	}
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = l.broker.opts.NodeID
@@ -252,20 +251,20 @@ func (l *leaderEndpoint) EndOffset(ctx context.Context, q replica.FollowQuery, e
 	if err != nil {
 		return unknown, fmt.Errorf("%w: %w", core.ErrLeaderFailed, err)
 	}
-	answer := resp.(*kmsg.OffsetForLeaderEpochResponse)
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return unknown, fmt.Errorf("%w: its answer to OffsetForLeaderEpoch does not hold exactly one partition", core.ErrLeaderFailed)
+	response := resp.(*kmsg.OffsetForLeaderEpochResponse)
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
+		return unknown, fmt.Errorf("%w: OffsetForLeaderEpoch response does not have exactly one partition", core.ErrLeaderFailed)
 	}
-	one := &answer.Topics[0].Partitions[0]
+	one := &response.Topics[0].Partitions[0]
 	return known(one.EndOffset, one.LeaderEpoch), followError(one.ErrorCode)
 }
 
-// known is an offset and an epoch of an answer, in which every negative number is unknown.
+// known normalizes a negative offset or epoch to -1.
 func known(offset int64, epoch int32) core.OffsetAndEpoch {
 	return core.OffsetAndEpoch{Offset: max(offset, core.NoOffset), Epoch: max(epoch, core.NoEpoch)}
 }
 
-// followError is what a leader's code for a partition means to its follower.
+// followError maps a partition's error code to an error of package core.
 func followError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	switch {

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/replica"
 )
 
-// A fetch session that was given up is named by the request for the next one, which ends it at the leader: sessions of
-// followers are not made room from, and a connection that is dropped again and again would leave one each time.
+// A full fetch carries the abandoned session's ID so that the leader frees it. Follower sessions are not evicted, so
+// each reconnect would otherwise leak one.
 func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 	t.Parallel()
 	l := &leaderEndpoint{broker: &Broker{life: newLifecycle(&Options{})}, id: 1}
@@ -27,22 +27,22 @@ func TestNextFetchSessionEndsTheOneBefore(t *testing.T) {
 		}
 	}
 	ask(0, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{SessionID: 7}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{SessionID: 7}); err != nil {
 		t.Fatal(err)
 	}
 	ask(7, 1, 0)
 	l.Close()
 	ask(7, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{SessionID: 8}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{SessionID: 8}); err != nil {
 		t.Fatal(err)
 	}
 	ask(8, 1, 0)
 	const sessionIDNotFound, invalidSessionEpoch = 70, 71
-	if _, err := l.take(&kmsg.FetchResponse{ErrorCode: invalidSessionEpoch}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{ErrorCode: invalidSessionEpoch}); err != nil {
 		t.Fatal(err)
 	}
 	ask(8, 0, 1)
-	if _, err := l.take(&kmsg.FetchResponse{ErrorCode: sessionIDNotFound}); err != nil {
+	if _, err := l.handleResponse(&kmsg.FetchResponse{ErrorCode: sessionIDNotFound}); err != nil {
 		t.Fatal(err)
 	}
 	ask(0, 0, 1)

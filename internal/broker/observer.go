@@ -37,21 +37,21 @@ type observer struct {
 	logger  *slog.Logger
 
 	state *observerState
-	addrs map[int32]string            // where each controller was last said to be
-	leads atomic.Pointer[knownLeader] // what the controller channel reads
-	// current is when the image was last known to hold all that is committed; at first, when the observer was made.
+	addrs map[int32]string            // last known address of each controller
+	leads atomic.Pointer[knownLeader] // read by the controller channels
+	// current is when the image was last known to be caught up; initially the creation time.
 	current      atomic.Pointer[time.Time]
-	asking       string // address of conn, or of the last attempt to connect
+	connAddr     string // address of conn, or of the last attempt to connect
 	conn         *wire.Conn
-	turn         int         // index of the configured controller that was tried last
+	lastTried    int         // index of the configured controller that was tried last
 	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
 }
 
-// knownLeader is what the controller channel needs to know of the leader.
+// knownLeader is an immutable record of the quorum leader and its address.
 type knownLeader struct {
 	leader
 	addr       string
-	superseded chan struct{} // closed when something else is known
+	superseded chan struct{} // closed when a newer knownLeader is published
 }
 
 func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore func([]byte, int64, int32) error) *observer {
@@ -61,14 +61,13 @@ func newObserver(opts *Options, apply func([]record.Batch, int64) error, restore
 			o.addrs[c.ID] = c.Addr
 		}
 	}
-	o.turn = int(opts.NodeID) // brokers start at different controllers
+	o.lastTried = int(opts.NodeID) // brokers start at different controllers
 	o.current.Store(new(time.Now()))
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
 	return o
 }
 
-// leaderAddr is where the active controller listens, "" while nobody said so, and a
-// channel that is closed when that has changed.
+// leaderAddr returns the active controller's address ("" if unknown) and a channel that is closed when it changes.
 func (o *observer) leaderAddr() (addr string, changed <-chan struct{}) {
 	known := o.leads.Load()
 	return known.addr, known.superseded
@@ -93,7 +92,7 @@ func (o *observer) run(ctx context.Context) error {
 		}
 		if reason := err.Error(); reason != last {
 			last = reason
-			o.logger.Debug("metadata fetch failed, asking again", "cause", reason)
+			o.logger.Debug("metadata fetch failed; retrying", "cause", reason)
 		}
 		select {
 		case <-ctx.Done():
@@ -120,19 +119,19 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 		if o.conn != nil && !known {
 			o.disconnect()
 		}
-		// In turn, because each attempt at an unreachable controller costs a timeout out of the broker's session.
+		// Use round-robin, because each attempt at an unreachable controller uses up part of the broker's session.
 		for range o.opts.Controllers {
-			o.turn = (o.turn + 1) % len(o.opts.Controllers)
-			if addr = o.opts.Controllers[o.turn].Addr; addr != o.asking {
+			o.lastTried = (o.lastTried + 1) % len(o.opts.Controllers)
+			if addr = o.opts.Controllers[o.lastTried].Addr; addr != o.connAddr {
 				break
 			}
 		}
 	}
-	if o.conn != nil && o.asking == addr {
+	if o.conn != nil && o.connAddr == addr {
 		return o.conn, nil
 	}
 	o.disconnect()
-	o.asking = addr
+	o.connAddr = addr
 	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
 	defer cancel()
 	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID)})
@@ -170,22 +169,22 @@ func (o *observer) fetch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	answer := resp.(*kmsg.FetchResponse)
-	if answer.ErrorCode != 0 {
-		err := kerr.ErrorForCode(answer.ErrorCode)
+	response := resp.(*kmsg.FetchResponse)
+	if response.ErrorCode != 0 {
+		err := kerr.ErrorForCode(response.ErrorCode)
 		if errors.Is(err, kerr.InconsistentClusterID) && !o.otherCluster.Swap(true) {
-			o.logger.Error("the controller has another cluster.id", "address", o.asking, "cluster", o.opts.ClusterID)
+			o.logger.Error("the controller has another cluster.id", "address", o.connAddr, "cluster", o.opts.ClusterID)
 		}
 		if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 			return fatalf("this node may not fetch the metadata log: %v", err)
 		}
 		return fmt.Errorf("fetching the metadata log: %w", err)
 	}
-	if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-		return errors.New("fetching the metadata log: the answer does not hold exactly one partition")
+	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
+		return errors.New("fetching the metadata log: response does not have exactly one partition")
 	}
-	partition := &answer.Topics[0].Partitions[0]
-	for _, e := range answer.Brokers {
+	partition := &response.Topics[0].Partitions[0]
+	for _, e := range response.Brokers {
 		// An address in controller.quorum.voters takes precedence over the one that the controller advertises.
 		if !slices.ContainsFunc(o.opts.Controllers, func(c Controller) bool { return c.ID == e.NodeID }) {
 			o.addrs[e.NodeID] = net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))
@@ -213,12 +212,12 @@ func (o *observer) advance(highWatermark int64) error {
 	if highWatermark < 0 {
 		return nil
 	}
-	answered := time.Now()
+	lastResponse := time.Now()
 	if err := o.apply(o.state.advance(highWatermark), highWatermark); err != nil {
 		return err
 	}
 	if o.state.end.endOffset >= highWatermark {
-		o.current.Store(&answered)
+		o.current.Store(&lastResponse)
 	}
 	return nil
 }
@@ -242,24 +241,24 @@ func (o *observer) publishLeader() {
 	}
 	o.leads.Store(next)
 	close(old.superseded)
-	o.logger.Info("quorum leader", "leader", next.id, "quorum_epoch", next.epoch, "address", next.addr)
+	o.logger.Info("quorum leader changed", "leader", next.id, "quorumEpoch", next.epoch, "address", next.addr)
 }
 
 func (o *observer) partitionError(code int16) error {
 	err := kerr.ErrorForCode(code)
 	switch {
 	case errors.Is(err, kerr.InvalidRequest):
-		return fatalf("the controller calls the fetch invalid: %v", err)
+		return fatalf("the controller rejected the fetch as invalid: %v", err)
 	case errors.Is(err, kerr.FencedLeaderEpoch), errors.Is(err, kerr.NotLeaderForPartition):
-		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.asking {
-			return nil // the answer named another as the leader: ask it at once
+		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.connAddr {
+			return nil // redirected to the leader; retry without backoff
 		}
 		o.disconnect()
 		if errors.Is(err, kerr.NotLeaderForPartition) {
-			o.leaderLost() // the one that was asked is not it, and does not say who is: any controller may know
+			o.leaderLost() // no leader hint; try the other controllers
 		}
 	case errors.Is(err, kerr.UnknownLeaderEpoch):
-		return errStaleAnswer
+		return errStaleResponse
 	}
 	return fmt.Errorf("fetching the metadata log: %w", err)
 }
@@ -287,9 +286,8 @@ func (o *observer) fetchRequest() *kmsg.FetchRequest {
 	return req
 }
 
-// download fetches a whole snapshot and restarts the log behind it. It is given
-// up, and the next fetch decides anew, when the leader changes or the answer is
-// not the piece that was asked for.
+// download fetches a snapshot and resumes the log at its end. It aborts if the leader changes or a chunk does not match
+// the request.
 func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) error {
 	var snapshot []byte
 	started := o.state.leader.epoch
@@ -310,32 +308,32 @@ func (o *observer) download(ctx context.Context, endOffset int64, epoch int32) e
 		if err != nil {
 			return err
 		}
-		answer := resp.(*kmsg.FetchSnapshotResponse)
-		if err := kerr.ErrorForCode(answer.ErrorCode); err != nil {
+		response := resp.(*kmsg.FetchSnapshotResponse)
+		if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 			return fmt.Errorf("fetching a metadata snapshot: %w", err)
 		}
-		if len(answer.Topics) != 1 || len(answer.Topics[0].Partitions) != 1 {
-			return errors.New("fetching a metadata snapshot: the answer does not hold exactly one partition")
+		if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
+			return errors.New("fetching a metadata snapshot: response does not have exactly one partition")
 		}
-		piece := &answer.Topics[0].Partitions[0]
-		if err := o.learn(piece.CurrentLeader.LeaderID, piece.CurrentLeader.LeaderEpoch); err != nil {
+		chunk := &response.Topics[0].Partitions[0]
+		if err := o.learn(chunk.CurrentLeader.LeaderID, chunk.CurrentLeader.LeaderEpoch); err != nil {
 			return err
 		}
-		if piece.ErrorCode != 0 {
-			return o.partitionError(piece.ErrorCode)
+		if chunk.ErrorCode != 0 {
+			return o.partitionError(chunk.ErrorCode)
 		}
-		if piece.SnapshotID.EndOffset != endOffset || piece.SnapshotID.Epoch != epoch || piece.Position != int64(len(snapshot)) ||
-			len(piece.Bytes) == 0 || o.state.leader.epoch != started {
-			return errors.New("fetching a metadata snapshot: not the piece that was asked for, starting over")
+		if chunk.SnapshotID.EndOffset != endOffset || chunk.SnapshotID.Epoch != epoch || chunk.Position != int64(len(snapshot)) ||
+			len(chunk.Bytes) == 0 || o.state.leader.epoch != started {
+			return errors.New("fetching a metadata snapshot: unexpected chunk; restarting")
 		}
-		snapshot = append(snapshot, piece.Bytes...)
-		if int64(len(snapshot)) >= piece.Size {
+		snapshot = append(snapshot, chunk.Bytes...)
+		if int64(len(snapshot)) >= chunk.Size {
 			break
 		}
 	}
 	if err := o.restore(snapshot, endOffset, epoch); err != nil {
 		return err
 	}
-	o.logger.Info("metadata image restored from a snapshot", "end_offset", endOffset, "epoch", epoch, "bytes", len(snapshot))
+	o.logger.Info("metadata image restored from a snapshot", "endOffset", endOffset, "epoch", epoch, "bytes", len(snapshot))
 	return o.state.restart(endOffset, epoch)
 }

@@ -22,17 +22,17 @@ type AlteredResource struct {
 	Err      *Error
 }
 
-// AlterConfigsReply answers IncrementalAlterConfigs and AlterConfigs, in the order of the request.
+// AlterConfigsReply holds the IncrementalAlterConfigs or AlterConfigs results in request order.
 type AlterConfigsReply struct{ Resources []AlteredResource }
 
-// configChange is one wished change; value is nil for a removal.
+// configChange sets one configuration key, or deletes it if value is nil.
 type configChange struct {
 	name  string
 	value *string
 }
 
-// IncrementalAlterConfigs changes single settings. A resource is changed whole or not at all. The caller has
-// taken out what the principal may not alter.
+// IncrementalAlterConfigs changes individual keys, atomically per resource (KIP-339). The caller must remove
+// unauthorized resources first.
 func (c *Controller) IncrementalAlterConfigs(at At, req *kmsg.IncrementalAlterConfigsRequest) Result {
 	o := c.begin(at)
 	var reply AlterConfigsReply
@@ -86,10 +86,10 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 	named := map[string]bool{}
 	for _, w := range wanted {
 		if w.Value == nil {
-			return faultf(ErrInvalidRequest, "the value of %s is null", w.Name)
+			return errorf(ErrInvalidRequest, "the value of %s is null", w.Name)
 		}
 		if named[w.Name] {
-			return faultf(ErrInvalidRequest, "%s is given twice", w.Name)
+			return errorf(ErrInvalidRequest, "%s is given twice", w.Name)
 		}
 		named[w.Name] = true
 		changes = append(changes, configChange{w.Name, w.Value})
@@ -102,19 +102,19 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 	return o.applyConfigs(resource, changes)
 }
 
-// checkResource says whether a resource can be altered: its type and name, and that it is named once. Whether it exists
-// is asked last, after its values have been looked at, as in Kafka.
+// checkResource validates a resource's type and name and rejects duplicates. As in Kafka, existence is checked only
+// after the values.
 func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 	if times > 1 {
-		return faultf(ErrInvalidRequest, "the request names the resource more than once")
+		return errorf(ErrInvalidRequest, "the request names the resource more than once")
 	}
 	switch r.Type {
 	case metadata.ResourceTopic:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Default topic resources are not allowed.")
+			return errorf(ErrInvalidRequest, "Default topic resources are not allowed.")
 		}
 		if wrong := kafka.ValidTopicName(r.Name); wrong != "" {
-			return faultf(ErrInvalidTopic, "%s", wrong)
+			return errorf(ErrInvalidTopic, "%s", wrong)
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
@@ -122,30 +122,30 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil || id < 0 {
-			return faultf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
+			return errorf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
 		}
 	case metadata.ResourceGroup:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Default group resources are not allowed.")
+			return errorf(ErrInvalidRequest, "Default group resources are not allowed.")
 		}
 	case metadata.ResourceClientMetrics:
 		if r.Name == "" {
-			return faultf(ErrInvalidRequest, "Subscription name can't be empty")
+			return errorf(ErrInvalidRequest, "Subscription name can't be empty")
 		}
 	case metadata.ResourceBrokerLogger:
-		return faultf(ErrInvalidRequest, "loggers are altered at their broker")
+		return errorf(ErrInvalidRequest, "loggers are altered at their broker")
 	default:
-		return faultf(ErrUnsupportedVersion, "config resource type %d is not known", r.Type)
+		return errorf(ErrUnsupportedVersion, "config resource type %d is not known", r.Type)
 	}
 	return nil
 }
 
-// resourceExists says whether a topic or node is there; groups and subscriptions need not be.
+// resourceExists checks that a topic or node exists. Groups and client metrics subscriptions need not.
 func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 	switch r.Type {
 	case metadata.ResourceTopic:
 		if _, ok := o.img.Topic(r.Name); !ok {
-			return faultf(ErrUnknownTopicOrPartition, "The topic '%s' does not exist.", r.Name)
+			return errorf(ErrUnknownTopicOrPartition, "The topic '%s' does not exist.", r.Name)
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
@@ -153,24 +153,24 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil {
-			return faultf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
+			return errorf(ErrInvalidRequest, "broker name %q is not an id", r.Name)
 		}
 		_, isBroker := o.img.Broker(int32(id))
 		_, isController := o.img.Controller(int32(id))
 		if !isBroker && !isController && int32(id) != o.c.opt.NodeID {
-			return faultf(ErrBrokerIDNotRegistered, "no node has id %d", id)
+			return errorf(ErrBrokerIDNotRegistered, "no node has id %d", id)
 		}
 	}
 	return nil
 }
 
-// incrementalChanges turns operations into values.
+// incrementalChanges resolves SET, DELETE, APPEND and SUBTRACT operations to final values.
 func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.IncrementalAlterConfigsRequestResourceConfig) ([]configChange, *Error) {
 	var changes []configChange
 	named := map[string]bool{}
 	for _, x := range ops {
 		if named[x.Name] {
-			return nil, faultf(ErrInvalidRequest, "%s is given twice", x.Name)
+			return nil, errorf(ErrInvalidRequest, "%s is given twice", x.Name)
 		}
 		named[x.Name] = true
 		switch x.Op {
@@ -181,16 +181,16 @@ func (o *op) incrementalChanges(resource metadata.ConfigResource, ops []kmsg.Inc
 		case kmsg.IncrementalAlterConfigOpAppend, kmsg.IncrementalAlterConfigOpSubtract:
 			def, known := definition(resource.Type, x.Name)
 			if !known || def.Type != config.List {
-				return nil, faultf(ErrInvalidConfig, "Can't %v to key %s because its type is not LIST.", x.Op, x.Name)
+				return nil, errorf(ErrInvalidConfig, "Can't %v to key %s because its type is not LIST.", x.Op, x.Name)
 			}
 			if x.Value == nil {
-				return nil, faultf(ErrInvalidRequest, "the value of %s is null", x.Name)
+				return nil, errorf(ErrInvalidRequest, "the value of %s is null", x.Name)
 			}
 			value := o.listValue(resource, def)
 			value = editList(value, config.SplitList(*x.Value), x.Op)
 			changes = append(changes, configChange{x.Name, new(strings.Join(value, ","))})
 		default:
-			return nil, faultf(ErrInvalidRequest, "operation %d is not known", x.Op)
+			return nil, errorf(ErrInvalidRequest, "operation %d is not known", x.Op)
 		}
 	}
 	return changes, nil
@@ -216,8 +216,7 @@ func editList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
 	return list
 }
 
-// definition finds a setting that lists may be appended to: of topics and brokers, as in Kafka, not of groups and
-// subscriptions to metrics.
+// definition looks up a key for APPEND or SUBTRACT. As in Kafka, only topics and brokers support those.
 func definition(resource int8, name string) (*config.Def, bool) {
 	switch resource {
 	case metadata.ResourceTopic:
@@ -228,7 +227,7 @@ func definition(resource int8, name string) (*config.Def, bool) {
 	return nil, false
 }
 
-// listValue is what a list operation works on: the stored value, or else the default.
+// listValue returns the stored value of a list, or its default.
 func (o *op) listValue(resource metadata.ConfigResource, def *config.Def) []string {
 	if v, ok := o.img.ConfigValue(resource, def.Name); ok {
 		return config.SplitList(v)
@@ -239,7 +238,7 @@ func (o *op) listValue(resource metadata.ConfigResource, def *config.Def) []stri
 	return nil
 }
 
-// applyConfigs validates the whole set as it would be and adds the records.
+// applyConfigs validates the resulting configuration and adds the records.
 func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChange) *Error {
 	after := o.img.Config(resource)
 	for _, ch := range changes {
@@ -248,7 +247,7 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 			continue
 		}
 		if len(*ch.value) > maxConfigLength {
-			return faultf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s", maxConfigLength, ch.name)
+			return errorf(ErrInvalidConfig, "The configuration value cannot be more than %d characters: %s", maxConfigLength, ch.name)
 		}
 		after[ch.name] = *ch.value
 	}
@@ -281,9 +280,9 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 	return nil
 }
 
-// clearELR forgets the eligible leaders of a topic, "" for all: under another min.insync.replicas a high watermark may
-// pass what they have. Partitions with an empty ISR get theirs back, since nobody moves their high watermark. In Kafka
-// these stay without a leader until somebody asks for an unclean election.
+// clearELR clears the ELRs of a topic ("" for all), because under a new min.insync.replicas the high watermark may pass
+// those replicas. Partitions with an empty ISR keep their ELR, since their high watermark cannot move. Kafka clears
+// those too, leaving them offline until an unclean election.
 func (o *op) clearELR(name string) []metadata.Record {
 	recs := []metadata.Record{&metadata.ClearELRRecord{TopicName: name}}
 	restore := func(topic *metadata.Topic, p *metadata.Partition) {
@@ -313,15 +312,15 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 	case metadata.ResourceClientMetrics:
 		err = config.ValidateClientMetrics(after)
 		if wrong := (*config.RequestError)(nil); errors.As(err, &wrong) {
-			return faultf(ErrInvalidRequest, "%v", err)
+			return errorf(ErrInvalidRequest, "%v", err)
 		}
 	case metadata.ResourceBroker:
 		for _, ch := range changes {
 			if ch.name == "min.insync.replicas" && o.img.ELREnabled() && (resource.Name != "" || ch.value == nil) {
-				return faultf(ErrInvalidConfig, "with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
+				return errorf(ErrInvalidConfig, "with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
 			}
 			if ch.name == "cordoned.log.dirs" && o.img.MetadataVersion() < metadata.LevelCordonedDirs {
-				return faultf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d", metadata.LevelCordonedDirs)
+				return errorf(ErrInvalidConfig, "cordoned.log.dirs needs metadata.version %d", metadata.LevelCordonedDirs)
 			}
 		}
 	}
@@ -329,7 +328,7 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 		err = checkSupported(resource.Type, o.img.Config(resource), after)
 	}
 	if err != nil {
-		return faultf(ErrInvalidConfig, "%v", err)
+		return errorf(ErrInvalidConfig, "%v", err)
 	}
 	return nil
 }

@@ -8,10 +8,9 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-const nobody int32 = -1
+const noBroker int32 = -1
 
-// eachPartition calls f for every partition. It costs a walk over all of them: it runs when a broker comes
-// or goes and at long intervals, not per request.
+// eachPartition calls f for every partition in the cluster. It is a full scan, so keep it off frequent request paths.
 func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	for _, topic := range o.img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
@@ -20,8 +19,8 @@ func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	}
 }
 
-// leaveISRs takes a broker out of the ISR and leadership of every partition. unclean says that it may have
-// lost data: with eligible leaders kept, it then leaves that set as well.
+// leaveISRs removes a broker from all ISRs and leaderships. If unclean is set, it may have lost data and also leaves
+// the ELRs (KIP-966).
 func (o *op) leaveISRs(broker int32, unclean bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
@@ -29,7 +28,7 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 		if !slices.Contains(p.ISR, broker) && !inELR {
 			return
 		}
-		b := o.change(topic, p, broker, nobody)
+		b := o.change(topic, p, broker, noBroker)
 		b.isr = without(p.ISR, broker)
 		if unclean && b.elr {
 			b.unclean = []int32{broker}
@@ -41,21 +40,21 @@ func (o *op) leaveISRs(broker int32, unclean bool) {
 	o.add(recs...)
 }
 
-// takeLeaderless gives a leader to each partition without one that a returning broker can lead now.
+// takeLeaderless runs elections for the leaderless partitions of a broker that is being unfenced.
 func (o *op) takeLeaderless(broker int32) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		if p.Leader != metadata.NoLeader || !slices.Contains(p.Replicas, broker) {
 			return
 		}
-		if rec := o.change(topic, p, nobody, broker).build(); rec != nil {
+		if rec := o.change(topic, p, noBroker, broker).build(); rec != nil {
 			recs = append(recs, rec)
 		}
 	})
 	o.add(recs...)
 }
 
-// leadsAny says whether a broker leads some partition.
+// leadsAny reports whether a broker leads any partition.
 func leadsAny(img *metadata.Image, broker int32) bool {
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
@@ -74,15 +73,15 @@ type PartitionOutcome struct {
 	Err       *Error
 }
 
-// ElectLeadersReply answers ElectLeaders, in the order of the request.
+// ElectLeadersReply holds the ElectLeaders results in request order.
 type ElectLeadersReply struct{ Partitions []PartitionOutcome }
 
-// ElectLeaders elects preferred leaders (type 0) or, of leaderless partitions, any live replica (type 1).
-// Without topics all partitions are meant, and those that need nothing are left out of the answer.
+// ElectLeaders runs preferred (type 0) or unclean (type 1) elections (KIP-460). Nil topics selects all partitions and
+// omits ELECTION_NOT_NEEDED results.
 func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
 	w := c.begin(at)
 	if req.ElectionType != 0 && req.ElectionType != 1 {
-		return failed(faultf(ErrInvalidRequest, "election type %d is not known", req.ElectionType))
+		return failed(errorf(ErrInvalidRequest, "election type %d is not known", req.ElectionType))
 	}
 	var reply ElectLeadersReply
 	if req.Topics == nil {
@@ -104,7 +103,7 @@ func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
 				}
 			}
 			if !known {
-				outcome.Err = faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, id)
+				outcome.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, id)
 			}
 			reply.Partitions = append(reply.Partitions, outcome)
 		}
@@ -116,7 +115,7 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	if kind == 0 && p.Leader == p.Replicas[0] || kind == 1 && p.Leader != metadata.NoLeader {
 		return &Error{Err: ErrElectionNotNeeded}
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.how = electPreferred
 	if kind == 1 {
 		b.how = electUnclean
@@ -124,25 +123,25 @@ func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *
 	rec := b.build()
 	if rec == nil || rec.Leader == metadata.LeaderUnchanged || kind == 0 && rec.Leader != p.Replicas[0] {
 		if kind == 0 {
-			return faultf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name, p.ID)
+			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name, p.ID)
 		}
-		return faultf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
+		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is alive", topic.Name, p.ID)
 	}
 	o.add(rec)
 	return nil
 }
 
-// recordsPerRun bounds the records of one periodic run; what is left is done at once afterwards.
+// recordsPerRun limits the records of one periodic task run. An unfinished task runs again immediately.
 const recordsPerRun = 1000
 
-// preferLeaders gives leadership back to first replicas that can take it. more says that it was cut short.
+// preferLeaders elects preferred leaders where possible and reports whether work remains.
 func (o *op) preferLeaders() (more bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		if more || p.Leader == p.Replicas[0] || !slices.Contains(p.ISR, p.Replicas[0]) || o.isFull(p, p.Replicas[0]) {
 			return
 		}
-		b := o.change(topic, p, nobody, nobody)
+		b := o.change(topic, p, noBroker, noBroker)
 		b.how = electPreferred
 		rec := b.build()
 		switch {
@@ -164,7 +163,7 @@ func (o *op) electUncleanLeaders() (more bool) {
 		if more || p.Leader != metadata.NoLeader || !o.settings(topic.Name).unclean {
 			return
 		}
-		rec := o.change(topic, p, nobody, nobody).build()
+		rec := o.change(topic, p, noBroker, noBroker).build()
 		switch {
 		case rec == nil:
 		case len(recs) == recordsPerRun:

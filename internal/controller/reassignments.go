@@ -8,11 +8,11 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// AlterReassignmentsReply answers AlterPartitionReassignments, in the order of the request.
+// AlterReassignmentsReply holds the AlterPartitionReassignments results in request order.
 type AlterReassignmentsReply struct{ Partitions []PartitionOutcome }
 
-// AlterPartitionAssignments moves partitions to other replicas, or, without replicas, cancels a move. A move
-// ends by itself when the in-sync set allows it, inside any later change of the partition.
+// AlterPartitionAssignments starts reassignments, or cancels those whose replica list is nil (KIP-455). A reassignment
+// completes in the first partition change in which the ISR allows it.
 func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAssignmentsRequest) Result {
 	o := c.begin(at)
 	fixedFactor := req.Version >= 1 && !req.AllowReplicationFactorChange
@@ -28,7 +28,7 @@ func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAs
 			}
 			switch {
 			case !known:
-				out.Err = faultf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, r.Partition)
+				out.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, r.Partition)
 			case r.Replicas == nil:
 				out.Err = o.cancelReassignment(topic, p)
 			default:
@@ -45,14 +45,14 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 		return err
 	}
 	if factor := len(p.Replicas) - len(p.RemovingReplicas); fixedFactor && len(target) != factor {
-		return faultf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor, len(target))
+		return errorf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor, len(target))
 	}
 	if !p.Reassigning() && slices.Equal(target, p.Replicas) {
 		return nil
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.removing, b.adding = without(p.Replicas, target...), without(target, p.Replicas...)
-	// A replica that an unfinished move was adding is still being added when it has not caught up.
+	// A replica added by the previous reassignment stays in the adding set until it joins the ISR.
 	for _, id := range p.AddingReplicas {
 		if slices.Contains(target, id) && !slices.Contains(p.ISR, id) {
 			b.adding = append(b.adding, id)
@@ -74,33 +74,33 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 
 func (o *op) checkTarget(target []int32) *Error {
 	if len(target) == 0 {
-		return faultf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
+		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
 	}
 	for i, id := range target {
 		b, ok := o.img.Broker(id)
 		switch {
 		case !ok:
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
 		case b.AllCordoned():
-			return faultf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
+			return errorf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
 		case slices.Contains(target[:i], id):
-			return faultf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
+			return errorf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
 		}
 	}
 	return nil
 }
 
-// cancelReassignment goes back to the replicas without those that were being added.
+// cancelReassignment removes the adding replicas and keeps the original ones.
 func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *Error {
 	if !p.Reassigning() {
-		return faultf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
+		return errorf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
 	}
-	b := o.change(topic, p, nobody, nobody)
+	b := o.change(topic, p, noBroker, noBroker)
 	b.replicas, b.isr = without(p.Replicas, p.AddingReplicas...), without(p.ISR, p.AddingReplicas...)
 	b.adding, b.removing = nil, nil
 	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
 	if len(b.isr) == 0 && !eligible && b.how != electUnclean {
-		return faultf(ErrInvalidReplicaAssignment, "no replica of before is in sync, and unclean.leader.election.enable is false")
+		return errorf(ErrInvalidReplicaAssignment, "no original replica is in the ISR, and unclean.leader.election.enable is false")
 	}
 	if rec := b.build(); rec != nil {
 		o.add(rec)
@@ -108,14 +108,14 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	return nil
 }
 
-// Reassignment is a partition on the move.
+// Reassignment is a partition that is being reassigned.
 type Reassignment struct {
 	Topic     string
 	Partition *metadata.Partition
 }
 
-// ListPartitionReassignments lists the partitions on the move, of the given ones or of all (nil). It reads
-// committed state; what is not known or not on the move is left out.
+// ListPartitionReassignments returns the committed, ongoing reassignments of the requested partitions, or of all if
+// Topics is nil. Unknown partitions are omitted.
 func (c *Controller) ListPartitionReassignments(req *kmsg.ListPartitionReassignmentsRequest) []Reassignment {
 	var out []Reassignment
 	img := c.Committed()

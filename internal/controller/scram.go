@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// The bounds of the iterations of a SCRAM credential.
+// The valid range of a SCRAM credential's iteration count.
 const (
 	MinScramIterations = 4096
 	MaxScramIterations = 16384
@@ -35,18 +35,17 @@ type UserOutcome struct {
 	Err  *Error
 }
 
-// AlterScramReply answers AlterUserScramCredentials: each user once, in the order in which the request first names
-// them, deletions before upsertions.
+// AlterScramReply holds one AlterUserScramCredentials result per user, in request order with deletions first.
 type AlterScramReply struct{ Users []UserOutcome }
 
-// scramAlteration is what a request wants of one user; it may want no more than one thing.
+// scramAlteration is the single change that a request may make for one user.
 type scramAlteration struct {
 	rec metadata.Record
 	err *Error
 }
 
-// AlterUserScramCredentials sets and deletes credentials. A request that names a user twice changes nothing of that
-// user. The salted password itself is not kept.
+// AlterUserScramCredentials sets and deletes credentials (KIP-554). A user who appears twice is left unchanged. The
+// salted password is not stored.
 func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCredentialsRequest) Result {
 	o := c.begin(at)
 	wanted := map[string]*scramAlteration{}
@@ -57,7 +56,7 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 			order = append(order, user)
 			wanted[user] = &scramAlteration{rec, err}
 		case earlier.err == nil:
-			earlier.err = faultf(ErrDuplicateResource, "A user credential cannot be altered twice in the same request")
+			earlier.err = errorf(ErrDuplicateResource, "A user credential cannot be altered twice in the same request")
 		}
 	}
 	for i := range req.Deletions {
@@ -86,11 +85,11 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 func (o *op) checkScramUser(name string, mechanism int8) *Error {
 	switch {
 	case o.img.MetadataVersion() < metadata.LevelScram:
-		return faultf(ErrUnsupportedVersion, "The current metadata version does not support SCRAM")
+		return errorf(ErrUnsupportedVersion, "The current metadata version does not support SCRAM")
 	case name == "":
-		return faultf(ErrUnacceptableCredential, "Username must not be empty")
+		return errorf(ErrUnacceptableCredential, "Username must not be empty")
 	case scramHash(mechanism) == nil:
-		return faultf(ErrUnsupportedSASLMechanism, "Unknown SCRAM mechanism")
+		return errorf(ErrUnsupportedSASLMechanism, "Unknown SCRAM mechanism")
 	}
 	return nil
 }
@@ -100,7 +99,7 @@ func (o *op) checkScramDeletion(d *kmsg.AlterUserSCRAMCredentialsRequestDeletion
 		return err
 	}
 	if _, ok := o.img.ScramCredentials().Get(metadata.ScramKey{User: d.Name, Mechanism: d.Mechanism}); !ok {
-		return faultf(ErrResourceNotFound, "Attempt to delete a user credential that does not exist")
+		return errorf(ErrResourceNotFound, "Attempt to delete a user credential that does not exist")
 	}
 	return nil
 }
@@ -111,16 +110,16 @@ func (o *op) checkScramUpsertion(u *kmsg.AlterUserSCRAMCredentialsRequestUpserti
 	}
 	switch {
 	case u.Iterations < MinScramIterations:
-		return faultf(ErrUnacceptableCredential, "Too few iterations")
+		return errorf(ErrUnacceptableCredential, "Too few iterations")
 	case u.Iterations > MaxScramIterations:
-		return faultf(ErrUnacceptableCredential, "Too many iterations")
+		return errorf(ErrUnacceptableCredential, "Too many iterations")
 	case len(u.SaltedPassword) == 0:
-		return faultf(ErrUnacceptableCredential, "The salted password must not be empty")
+		return errorf(ErrUnacceptableCredential, "The salted password must not be empty")
 	}
 	return nil
 }
 
-// scramRecord is what a server has to know of a password (RFC 5802): enough to check it, not to use it elsewhere.
+// scramRecord derives the StoredKey and ServerKey from the salted password (RFC 5802).
 func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.UserScramCredentialRecord {
 	newHash := scramHash(u.Mechanism)
 	sign := func(text string) []byte {
@@ -135,21 +134,21 @@ func scramRecord(u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) *metadata.Us
 		StoredKey: stored.Sum(nil), ServerKey: sign("Server Key")}
 }
 
-// ScramCredential says which credential a user has: neither salt nor keys are shown.
+// ScramCredential describes a credential without its salt or keys.
 type ScramCredential struct {
 	Mechanism  int8
 	Iterations int32
 }
 
-// DescribedScramUser is one user's credentials, or why they are not shown.
+// DescribedScramUser holds one user's credentials or error.
 type DescribedScramUser struct {
 	User        string
 	Credentials []ScramCredential
 	Err         *Error
 }
 
-// DescribeUserScramCredentials lists the credentials of an image: of the named users, in that order and each once, or of
-// all, by name, when none is named.
+// DescribeUserScramCredentials returns one result per requested user, in request order. If no users are given, it
+// returns all, sorted by name.
 func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserSCRAMCredentialsRequest) []DescribedScramUser {
 	found := map[string][]ScramCredential{}
 	var all, users []string
@@ -173,9 +172,9 @@ func DescribeUserScramCredentials(image *metadata.Image, req *kmsg.DescribeUserS
 		one := DescribedScramUser{User: user, Credentials: found[user]}
 		switch {
 		case times[user] > 1:
-			one.Credentials, one.Err = nil, faultf(ErrDuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
+			one.Credentials, one.Err = nil, errorf(ErrDuplicateResource, "Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
 		case len(found[user]) == 0:
-			one.Err = faultf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
+			one.Err = errorf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
 		}
 		out = append(out, one)
 	}

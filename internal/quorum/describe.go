@@ -13,16 +13,16 @@ import (
 	"github.com/stelelog/stele/internal/kafka"
 )
 
-// DescribeQuorum answers who leads, who votes, who watches, and how far each of them is. It may be called
-// concurrently; it waits for the owning goroutine.
+// DescribeQuorum returns the leader and the progress of voters and observers (KIP-595, KIP-836). It waits for the event
+// loop and is safe for concurrent use.
 func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumRequest) (*kmsg.DescribeQuorumResponse, error) {
 	resp := req.ResponseKind().(*kmsg.DescribeQuorumResponse)
-	places, err := h.voterPlaces(ctx)
+	progress, err := h.votersProgress(ctx)
 	if err != nil {
 		return nil, err
 	}
 	status := h.core.Status()
-	// A request is about the one partition and nothing else, or none of it is answered.
+	// Unless the request names only the metadata partition, every partition in it fails.
 	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
 	for _, t := range req.Topics {
 		topic := kmsg.NewDescribeQuorumResponseTopic()
@@ -39,7 +39,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 				part.ErrorMessage = message(req.Version, ErrNotLeaderOrFollower)
 			default:
 				part.LeaderID, part.LeaderEpoch, part.HighWatermark = status.LeaderID, status.LeaderEpoch, status.HighWatermark
-				part.CurrentVoters = describeVoters(status, places)
+				part.CurrentVoters = describeVoters(status, progress)
 				part.Observers = slices.DeleteFunc(h.core.observers.list(), func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
 					return status.votes(Voter{VoterID: o.ReplicaID, VoterDirectoryID: o.ReplicaDirectoryID}) // it has become a voter since
 				})
@@ -56,7 +56,7 @@ func (h *Host) DescribeQuorum(ctx context.Context, req *kmsg.DescribeQuorumReque
 	return resp, nil
 }
 
-// message is what goes with an error, from version 2 on; with none it is empty.
+// message returns the ErrorMessage field: nil before version 2, and empty if err is nil.
 func message(version int16, err error) *string {
 	var text string
 	switch {
@@ -68,15 +68,14 @@ func message(version int16, err error) *string {
 	return &text
 }
 
-// voterTimes is when a voter answered this leader last, when it last had all that the leader had, and the leader's last
-// index at the answer.
+// voterTimes holds when a voter last responded and was last caught up, and the leader's last index at that response.
 type voterTimes struct {
-	heard, caughtUp time.Time
-	last            uint64
+	lastResponse, caughtUp time.Time
+	last                   uint64
 }
 
-// hear notes, on a leader, the answer of a voter: what a fetch is in Kafka.
-func (c *Core) hear(m *pb.Message) {
+// recordResponse updates a voter's times on the leader. Append and heartbeat responses stand in for KRaft fetches.
+func (c *Core) recordResponse(m *pb.Message) {
 	if t := m.GetType(); t != pb.MsgAppResp && t != pb.MsgHeartbeatResp || !c.node.leading() {
 		return
 	}
@@ -89,46 +88,46 @@ func (c *Core) hear(m *pb.Message) {
 			last = p.Match
 		}
 	})
-	now, times := c.o.Now(), c.heard[m.GetFrom()]
+	now, times := c.o.Now(), c.voterTimes[m.GetFrom()]
 	switch {
 	case has >= last:
 		times.caughtUp = now
-	case has >= times.last && !times.heard.IsZero():
-		times.caughtUp = times.heard
+	case has >= times.last && !times.lastResponse.IsZero():
+		times.caughtUp = times.lastResponse
 	}
-	times.heard, times.last = now, last
-	c.heard[m.GetFrom()] = times
+	times.lastResponse, times.last = now, last
+	c.voterTimes[m.GetFrom()] = times
 }
 
-// voterPlace is what the leader knows of a voter.
-type voterPlace struct {
-	end   int64 // of its log, -1 if unknown
+// voterProgress is the leader's view of one voter.
+type voterProgress struct {
+	end   int64 // log end offset, or -1
 	times voterTimes
 }
 
-// voterPlaces is what the leader knows of each voter, by raft id.
-func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
-	found := make(chan map[uint64]voterPlace, 1)
+// votersProgress returns the progress of all voters, by raft ID.
+func (h *Host) votersProgress(ctx context.Context) (map[uint64]voterProgress, error) {
+	found := make(chan map[uint64]voterProgress, 1)
 	err := h.post(func() error {
-		places := map[uint64]voterPlace{}
+		progress := map[uint64]voterProgress{}
 		h.core.node.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
-			place := voterPlace{end: -1, times: h.core.heard[id]}
+			pos := voterProgress{end: -1, times: h.core.voterTimes[id]}
 			if end, ok := h.core.node.store.runs.offset(p.Match + 1); ok && p.Match > 0 {
-				place.end = end
+				pos.end = end
 			}
-			places[id] = place
+			progress[id] = pos
 		})
 		now := h.core.o.Now()
-		places[h.core.node.id] = voterPlace{end: h.core.node.store.runs.nextOffs, times: voterTimes{heard: now, caughtUp: now}}
-		found <- places
+		progress[h.core.node.id] = voterProgress{end: h.core.node.store.runs.nextOffs, times: voterTimes{lastResponse: now, caughtUp: now}}
+		found <- progress
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
 	select {
-	case places := <-found:
-		return places, nil
+	case progress := <-found:
+		return progress, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-h.done:
@@ -136,23 +135,23 @@ func (h *Host) voterPlaces(ctx context.Context) (map[uint64]voterPlace, error) {
 	}
 }
 
-// describeVoters lists the voters. One that has not answered this leader yet has no times.
-func describeVoters(s *Status, places map[uint64]voterPlace) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
+// describeVoters lists the voters. Timestamps are -1 until a voter responds to this leader.
+func describeVoters(s *Status, progress map[uint64]voterProgress) []kmsg.DescribeQuorumResponseTopicPartitionReplicaState {
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for _, v := range s.Voters {
 		r := kmsg.NewDescribeQuorumResponseTopicPartitionReplicaState()
 		r.ReplicaID, r.ReplicaDirectoryID, r.LogEndOffset = v.VoterID, v.VoterDirectoryID, -1
 		r.LastFetchTimestamp, r.LastCaughtUpTimestamp = -1, -1
-		if place, ok := places[raftIDOf(v)]; ok {
-			r.LogEndOffset = place.end
-			r.LastFetchTimestamp, r.LastCaughtUpTimestamp = milliOr(place.times.heard), milliOr(place.times.caughtUp)
+		if pos, ok := progress[raftIDOf(v)]; ok {
+			r.LogEndOffset = pos.end
+			r.LastFetchTimestamp, r.LastCaughtUpTimestamp = milliOr(pos.times.lastResponse), milliOr(pos.times.caughtUp)
 		}
 		out = append(out, r)
 	}
 	return out
 }
 
-// milliOr is a moment on the wire, -1 for none.
+// milliOr returns t in Unix milliseconds, or -1 if t is zero.
 func milliOr(t time.Time) int64 {
 	if t.IsZero() {
 		return -1

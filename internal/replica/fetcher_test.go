@@ -18,46 +18,46 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// nextDoor is a leader in this process, as broker 2 sees it. It keeps what was asked.
-type nextDoor struct {
+// fakeLeader is broker 2's endpoint for an in-process leader. It records the requests.
+type fakeLeader struct {
 	leader *node
 
-	mu    sync.Mutex
-	asked []string
-	// spoil, if not nil, changes an answer on its way.
-	spoil func(q FollowQuery, a *Followed)
+	mu        sync.Mutex
+	requested []string
+	// tamper, if set, modifies each response.
+	tamper func(q FollowQuery, a *Followed)
 	// down, if not nil, is the error of every request.
 	down error
-	// clueless answers every question for an offset with "unknown".
-	clueless bool
-	// most bounds the bytes of one answer, 0 not.
+	// unknownOffsets makes every offset lookup return -1.
+	unknownOffsets bool
+	// most limits a response's bytes; 0 is unlimited.
 	most int
-	// interrupted is how many fetches were given up.
+	// interrupted counts canceled fetches.
 	interrupted int
 }
 
-func (l *nextDoor) Close() {}
+func (l *fakeLeader) Close() {}
 
-func (l *nextDoor) refuse() error {
+func (l *fakeLeader) failure() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.down
 }
 
-func (l *nextDoor) setDown(err error) {
+func (l *fakeLeader) setDown(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down = err
 }
 
-func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
-	if err := l.refuse(); err != nil {
+func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+	if err := l.failure(); err != nil {
 		return nil, err
 	}
 	req := FetchRequest{ReplicaID: 2, ReplicaEpoch: 20, Version: 17, MinBytes: 1, MaxBytes: 10 << 20, MaxWait: 500 * time.Millisecond}
 	l.mu.Lock()
-	for _, q := range asked {
-		l.asked = append(l.asked, fmt.Sprintf("fetch(%d,%d)", q.FetchOffset, q.LastFetchedEpoch))
+	for _, q := range requested {
+		l.requested = append(l.requested, fmt.Sprintf("fetch(%d,%d)", q.FetchOffset, q.LastFetchedEpoch))
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: 1 << 20})
 	}
@@ -75,7 +75,7 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -85,8 +85,8 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 			a.Records = records
 		}
 		l.mu.Lock()
-		if l.spoil != nil {
-			l.spoil(asked[i], &a)
+		if l.tamper != nil {
+			l.tamper(requested[i], &a)
 		}
 		l.mu.Unlock()
 		out = append(out, a)
@@ -94,15 +94,15 @@ func (l *nextDoor) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, 
 	return out, ctx.Err()
 }
 
-func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
-	if err := l.refuse(); err != nil {
+func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+	if err := l.failure(); err != nil {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
 	}
 	l.mu.Lock()
-	l.asked = append(l.asked, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
-	clueless := l.clueless
+	l.requested = append(l.requested, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
+	unknownOffsets := l.unknownOffsets
 	l.mu.Unlock()
-	if clueless {
+	if unknownOffsets {
 		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 	}
 	res := l.leader.m.ListOffsets(ListOffsetsRequest{ReplicaID: 2, Version: 9, Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
@@ -110,24 +110,24 @@ func (l *nextDoor) Offset(_ context.Context, q FollowQuery, timestamp int64) (co
 	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
 }
 
-func (l *nextDoor) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
+func (l *fakeLeader) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
 	return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
 }
 
-func (l *nextDoor) exchange() string {
+func (l *fakeLeader) exchange() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return strings.Join(slices.Compact(slices.Clone(l.asked)), " ")
+	return strings.Join(slices.Compact(slices.Clone(l.requested)), " ")
 }
 
 // pair is a leader, broker 1, and a follower, broker 2, of topic t, each with its own metadata. Inside a synctest bubble.
 type pair struct {
 	l, f *node
-	line *nextDoor
+	line *fakeLeader
 }
 
 func newPair(t *testing.T) *pair {
-	p := &pair{line: &nextDoor{}}
+	p := &pair{line: &fakeLeader{}}
 	p.l = newNode(t)
 	p.line.leader = p.l
 	p.f = newNode(t, func(o *Options) {
@@ -139,14 +139,14 @@ func newPair(t *testing.T) *pair {
 	return p
 }
 
-// reign is a leader epoch and where it begins.
-type reign struct {
+// epochEntry is a leader epoch and its start offset.
+type epochEntry struct {
 	epoch int32
 	start int64
 }
 
-// history gives a node a log of these reigns, by letting it lead in each.
-func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
+// history builds a log with the given epochs by making the node leader in each.
+func (n *node) history(id int32, logStart, end int64, entries ...epochEntry) {
 	n.t.Helper()
 	n.create("t", 1, id, 3-id)
 	p := n.partition("t")
@@ -155,15 +155,15 @@ func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 			n.t.Fatal(err)
 		}
 	}
-	for i, r := range reigns {
+	for i, r := range entries {
 		for p.Role().LeaderEpoch < r.epoch {
 			n.elect("t", id)
 		}
 		next := end
-		if i+1 < len(reigns) {
-			next = reigns[i+1].start
+		if i+1 < len(entries) {
+			next = entries[i+1].start
 		}
-		// What the two write in one epoch is the same: it was one leader's.
+		// Both nodes write identical records within an epoch, as if from one leader.
 		for at := p.Positions().End; at < next; at++ {
 			if res := n.produceAcks("t", 1, stamped(1, int64(r.epoch)*1_000_000+at)); res.Err != nil || res.BaseOffset != at {
 				n.t.Fatalf("%+v", res)
@@ -172,7 +172,7 @@ func (n *node) history(id int32, logStart, end int64, reigns ...reign) {
 	}
 }
 
-// reach makes broker leader the leader in an epoch above all before.
+// reach elects leader in the given, higher epoch.
 func (n *node) reach(leader int32, epoch int32) {
 	n.t.Helper()
 	p := n.partition("t")
@@ -210,7 +210,7 @@ func (p *pair) same(t *testing.T) {
 	v, w := a.log().View(), b.log().View()
 	defer v.Release()
 	defer w.Release()
-	// The leader's own reign is known to the follower once it has records.
+	// The follower learns the current epoch only once that epoch has records.
 	latest, _ := v.Epochs.Latest()
 	epochs := v.Epochs.Entries()
 	if latest.StartOffset == v.EndOffset {
@@ -221,27 +221,27 @@ func (p *pair) same(t *testing.T) {
 	}
 }
 
-// The vectors of truncation by epoch: what is asked, step by step, and that both logs are one in the end. T1 to T4 and T6
-// to T9; T5 has no epochs, which no log of ours is without.
+// Truncation vectors T1 to T4 and T6 to T9 produce the expected fetch sequence and identical logs. T5 needs a log
+// without epochs, which Stele never has.
 func TestTruncationVectors(t *testing.T) {
 	for _, v := range []struct {
 		id              string
-		f               []reign
+		f               []epochEntry
 		fEnd            int64
-		l               []reign
+		l               []epochEntry
 		lStart, lEnd    int64
 		exchange        string
 		neverTruncating bool
 	}{
-		{"T1", []reign{{0, 0}}, 10, []reign{{0, 0}, {1, 10}}, 0, 12, "fetch(10,0)", true},
-		{"T2", []reign{{0, 0}}, 2, []reign{{0, 0}, {1, 1}}, 0, 2, "fetch(2,0) fetch(1,0)", false},
-		{"T3", []reign{{1, 0}, {3, 20}}, 30, []reign{{1, 0}, {2, 15}, {4, 28}}, 0, 40, "fetch(30,3) fetch(20,1) fetch(15,1)", false},
-		{"T4", []reign{{1, 0}, {3, 20}}, 30, []reign{{5, 100}}, 100, 250, "fetch(30,3) latest earliest fetch(100,-1)", true},
-		{"T6", []reign{{3, 0}}, 120, []reign{{3, 0}}, 0, 90, "fetch(120,3) fetch(90,3)", false},
-		{"T7", []reign{{7, 0}, {8, 100}}, 100, []reign{{7, 0}, {9, 100}}, 0, 150, "fetch(100,8) fetch(100,7)", true},
-		{"T8", []reign{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []reign{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
+		{"T1", []epochEntry{{0, 0}}, 10, []epochEntry{{0, 0}, {1, 10}}, 0, 12, "fetch(10,0)", true},
+		{"T2", []epochEntry{{0, 0}}, 2, []epochEntry{{0, 0}, {1, 1}}, 0, 2, "fetch(2,0) fetch(1,0)", false},
+		{"T3", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 0, 40, "fetch(30,3) fetch(20,1) fetch(15,1)", false},
+		{"T4", []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{5, 100}}, 100, 250, "fetch(30,3) latest earliest fetch(100,-1)", true},
+		{"T6", []epochEntry{{3, 0}}, 120, []epochEntry{{3, 0}}, 0, 90, "fetch(120,3) fetch(90,3)", false},
+		{"T7", []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 0, 150, "fetch(100,8) fetch(100,7)", true},
+		{"T8", []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50, []epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 0, 60,
 			"fetch(50,8) fetch(40,6) fetch(30,4) fetch(20,2) fetch(10,0) fetch(5,0)", false},
-		{"T9", []reign{{1, 0}, {4, 10}, {5, 20}}, 25, []reign{{1, 0}, {6, 12}}, 0, 30, "fetch(25,5) fetch(10,1)", false},
+		{"T9", []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 0, 30, "fetch(25,5) fetch(10,1)", false},
 	} {
 		t.Run(v.id, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -256,16 +256,16 @@ func TestTruncationVectors(t *testing.T) {
 				if !strings.HasPrefix(got+" ", v.exchange+" ") {
 					t.Errorf("asked: %s\n want: %s ...", got, v.exchange)
 				}
-				if said := strings.Contains(p.f.logs.String(), "truncating"); said == v.neverTruncating {
-					t.Errorf("a truncation is told: %v\n%s", said, p.f.logs)
+				if logged := strings.Contains(p.f.logs.String(), "truncating"); logged == v.neverTruncating {
+					t.Errorf("a truncation is told: %v\n%s", logged, p.f.logs)
 				}
 			})
 		})
 	}
 }
 
-// A follower learns the high watermark one fetch late, the leader the follower's end with its fetch; acks=all is answered
-// when the follower has it.
+// A fetch reports the follower's log end offset and completes acks=all. The follower learns the high watermark one
+// fetch later.
 func TestFollowerMovesTheHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -283,7 +283,7 @@ func TestFollowerMovesTheHighWatermark(t *testing.T) {
 			t.Errorf("the follower: %+v", pos)
 		}
 		p.same(t)
-		// DeleteRecords at the leader comes along.
+		// The follower also adopts the leader's log start offset.
 		if err := p.l.partition("t").log().AdvanceLogStart(2, "for the test"); err != nil {
 			t.Fatal(err)
 		}
@@ -294,8 +294,8 @@ func TestFollowerMovesTheHighWatermark(t *testing.T) {
 	})
 }
 
-// A follower that cannot reach its leader asks again, at growing intervals, and goes on where it was; the leader takes it
-// out of the in-sync set meanwhile, and back in when it has caught up.
+// A follower retries an unreachable leader with backoff and resumes at its offset. It leaves the ISR meanwhile and
+// rejoins after catching up.
 func TestFollowerComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
@@ -323,16 +323,16 @@ func TestFollowerComesBack(t *testing.T) {
 	})
 }
 
-// What does not continue the log is never appended: the partition fails, with both ends in the log line, and is tried
-// again when the leader epoch rises. Damaged bytes are asked for again.
-func TestFollowerRefusesWhatCannotBe(t *testing.T) {
+// Batches that do not continue the log fail the partition until the next leader epoch, and both logs' offsets are
+// logged. Corrupt batches are refetched.
+func TestFollowerRejectsInvalidBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
 		damage := 2
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 && damage > 0 {
 				damage--
 				a.Records[len(a.Records)-1] ^= 0xff
@@ -342,9 +342,9 @@ func TestFollowerRefusesWhatCannotBe(t *testing.T) {
 			t.Fatalf("damaged twice on the way: %v", r.Err)
 		}
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 {
-				record.Batch(a.Records).SetBaseOffset(1) // again offsets that are there already
+				record.Batch(a.Records).SetBaseOffset(1) // overlaps existing offsets
 			}
 		}
 		p.line.mu.Unlock()
@@ -357,13 +357,13 @@ func TestFollowerRefusesWhatCannotBe(t *testing.T) {
 		if p.f.m.Stats().Failed != 1 {
 			t.Errorf("%d partitions have failed", p.f.m.Stats().Failed)
 		}
-		for _, said := range []string{"following failed", "asked from offset 3", "1-2 epoch 0"} {
-			if !strings.Contains(p.f.logs.String(), said) {
-				t.Errorf("not said: %q\n%s", said, p.f.logs)
+		for _, logged := range []string{"replication failed", "fetched from offset 3", "1-2 epoch 0"} {
+			if !strings.Contains(p.f.logs.String(), logged) {
+				t.Errorf("not said: %q\n%s", logged, p.f.logs)
 			}
 		}
 		p.line.mu.Lock()
-		p.line.spoil = nil
+		p.line.tamper = nil
 		p.line.mu.Unlock()
 		p.l.elect("t", 1)
 		p.f.elect("t", 1)
@@ -375,15 +375,15 @@ func TestFollowerRefusesWhatCannotBe(t *testing.T) {
 	})
 }
 
-// KAFKA-18723: batches of a later leader epoch than the one asked in are not appended.
-func TestFollowerTakesNothingOfALaterEpoch(t *testing.T) {
+// KAFKA-18723: batches with a newer leader epoch than the request's are not appended.
+func TestFollowerDropsNewerEpochBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if len(a.Records) > 0 {
 				record.Batch(a.Records).SetPartitionLeaderEpoch(1)
 			}
@@ -423,18 +423,18 @@ func TestFollowerBeginsWithAWholeBatch(t *testing.T) {
 	})
 }
 
-// T10: a leader that says out of range of a position which its range holds, again and again, is asked at intervals.
+// T10: a follower backs off if the leader keeps returning OFFSET_OUT_OF_RANGE for an offset within its range.
 func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
 		p.f.create("t", 1, 1, 2)
 		settle(time.Second)
-		refused := 0
+		rejected := 0
 		p.line.mu.Lock()
-		p.line.spoil = func(_ FollowQuery, a *Followed) {
-			if refused < 10_000 { // without a pause it would have no end
-				refused++
+		p.line.tamper = func(_ FollowQuery, a *Followed) {
+			if rejected < 10_000 { // bounds a busy loop
+				rejected++
 				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: core.FollowAnswer{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
 			}
 		}
@@ -443,19 +443,19 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		<-d.Done()
 		settle(10 * time.Second)
 		p.line.mu.Lock()
-		if refused < 5 || refused > 30 {
-			t.Errorf("asked %d times in ten seconds", refused)
+		if rejected < 5 || rejected > 30 {
+			t.Errorf("asked %d times in ten seconds", rejected)
 		}
-		p.line.spoil = nil
+		p.line.tamper = nil
 		p.line.mu.Unlock()
 		settle(3 * time.Second)
 		p.same(t)
 	})
 }
 
-// A fetch is given up for partitions that it does not ask for, not for those it does: each costs the connection and the
-// session at the leader.
-func TestFetchIsNotGivenUpForWhatItAsksFor(t *testing.T) {
+// A fetch is interrupted only for partitions that it does not include, because each interruption drops the connection
+// and session.
+func TestFetchIsInterruptedOnlyForNewPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -469,9 +469,8 @@ func TestFetchIsNotGivenUpForWhatItAsksFor(t *testing.T) {
 	})
 }
 
-// An answer that was looked at under one leader epoch and is to be stored under the next changes nothing: who leads now may
-// have another history.
-func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
+// A response validated in one leader epoch is not appended in the next, whose leader may have a different log.
+func TestResponseOfAnEarlierEpochIsNotStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -490,14 +489,14 @@ func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		answer := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
+		response := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
 		p.f.elect("t", 1)
 		for what, do := range map[string]func() (core.FollowStep, error){
-			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &answer) },
+			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &response) },
 			"truncate": func() (core.FollowStep, error) {
 				return follower.truncateFollowed(q, core.OffsetAndEpoch{Offset: 0, Epoch: 0})
 			},
-			"range": func() (core.FollowStep, error) { return follower.takeRange(q, 100, 50) },
+			"range": func() (core.FollowStep, error) { return follower.applyRange(q, 100, 50) },
 		} {
 			if step, err := do(); step != core.FollowIgnore || err != nil || follower.Positions().End != 0 {
 				t.Errorf("%s: step %v, %v, positions %+v", what, step, err, follower.Positions())
@@ -506,12 +505,12 @@ func TestAnswerOfAnEarlierEpochIsNotStored(t *testing.T) {
 	})
 }
 
-// After an unclean election a follower's log ends where the leader's starts, inside a batch. The epochs that would show that
-// the two differ are gone with the leader's records, and all that the follower has is deleted there: it starts over.
+// After an unclean election, the follower's log ends at the leader's log start offset, inside a batch. The leader no
+// longer has the epochs to detect divergence, so the follower truncates fully.
 func TestAFollowerThatEndsInsideTheLeadersFirstBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
-		p.f.history(2, 0, 3, reign{0, 0})
+		p.f.history(2, 0, 3, epochEntry{0, 0})
 		p.l.create("t", 1, 1, 2)
 		p.l.setISR("t", 1)
 		p.l.reach(1, 2)

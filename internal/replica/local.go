@@ -8,24 +8,23 @@ import (
 	"github.com/stelelog/stele/internal/replica/core"
 )
 
-// localWait is how long a fetch of the copy of a partition waits for more.
+// localWait is the maximum wait of a future replica's fetch.
 const localWait = 200 * time.Millisecond
 
-// localLeader is this broker's own replica as what its copy in another directory is fetched from. It answers as another
-// broker would, with these differences: it need not lead; there is no broker epoch, and no progress is noted; the epoch at
-// the end of a log that does not lead is that of its last record, since a copy ends in it too.
+// localLeader serves a future replica from the current local replica. Unlike a remote leader, it works in any role and
+// tracks neither broker epoch nor progress. On a follower, the latest offset carries the epoch of the last record.
 type localLeader struct{ m *Manager }
 
-// Local makes an endpoint of this broker's own replicas, which answers to what the copy of a partition asks.
+// Local returns a Leader that reads this broker's own replicas.
 func (m *Manager) Local() Leader { return localLeader{m} }
 
 func (l localLeader) Close() {}
 
-// Fetch is Leader's.
-func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed, error) {
-	most := l.m.moveRate.most(localMaxBytes)
+// Fetch implements Leader.
+func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+	most := l.m.moveRate.limit(localMaxBytes)
 	req := FetchRequest{ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most, MaxWait: localWait}
-	for _, q := range asked {
+	for _, q := range requested {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID, Partition: q.Partition, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 			FetchOffset: q.FetchOffset, LastFetchedEpoch: q.LastFetchedEpoch, LogStartOffset: q.LogStart, MaxBytes: most})
 	}
@@ -37,7 +36,7 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: asked[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -51,10 +50,10 @@ func (l localLeader) Fetch(ctx context.Context, asked []FollowQuery) ([]Followed
 	return out, nil
 }
 
-// localMaxBytes is how much is copied at a time.
+// localMaxBytes is the maximum size of a future replica's fetch.
 const localMaxBytes = 1 << 20
 
-// Offset is Leader's.
+// Offset implements Leader.
 func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
@@ -65,7 +64,7 @@ func (l localLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (
 	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
 }
 
-// EndOffset is Leader's.
+// EndOffset implements Leader.
 func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
 	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)

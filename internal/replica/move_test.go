@@ -36,7 +36,7 @@ func (n *node) move(to string) {
 	}
 }
 
-// replicas are those of DescribeLogDirs, as directory, future or not, and lag.
+// replicas formats each replica in DescribeLogDirs as directory, future flag and lag.
 func (n *node) replicas() (all []string) {
 	for _, d := range n.m.DescribeLogDirs() {
 		for _, r := range d.Replicas {
@@ -83,8 +83,8 @@ func (n *node) bytesOf() string {
 	return string(raw)
 }
 
-// E-078: topic t of F1 moves to another directory. DescribeLogDirs shows the copy, and a lag that falls to 0; afterwards
-// every epoch ends where it did, those without records too, the checkpoint is in the new directory, and the old one is gone.
+// E-078: topic t of F1 moves to another directory. DescribeLogDirs shows the future replica's lag falling to 0. All
+// epochs, even empty ones, are preserved in the new checkpoint, and the old log is deleted.
 func TestE078_a_move(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate := atomic.Int64{}
@@ -104,7 +104,7 @@ func TestE078_a_move(t *testing.T) {
 		p := n.partition("t")
 		raw, pos := n.bytesOf(), p.Positions()
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(1000, n.m.now())
+		n.m.moveRate.charge(1000, n.m.now())
 		n.move("/b")
 		if got := n.replicas(); !slices.Equal(got, []string{"/b future lag 20", "/data live lag 0"}) {
 			t.Errorf("while it moves: %v", got)
@@ -121,9 +121,9 @@ func TestE078_a_move(t *testing.T) {
 			t.Errorf("positions %+v, were %+v", p.Positions(), pos)
 		}
 		current := p.Role().LeaderEpoch
-		for asked, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
-			if got, err := p.OffsetForLeaderEpoch(current, asked); err != nil || got != want {
-				t.Errorf("epoch %d ends: %+v, %v, want %+v", asked, got, err, want)
+		for requested, want := range map[int32]core.OffsetAndEpoch{0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2}, 5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current}} {
+			if got, err := p.OffsetForLeaderEpoch(current, requested); err != nil || got != want {
+				t.Errorf("epoch %d ends: %+v, %v, want %+v", requested, got, err, want)
 			}
 		}
 		held, err := vfs.ReadFile(n.fs, "/b/t-0/"+epoch.CheckpointName)
@@ -144,8 +144,8 @@ func TestE078_a_move(t *testing.T) {
 	})
 }
 
-// E-079: records come in and are read all through a move. Offsets are contiguous, no reader is told that it is out of
-// range, and the high watermark never falls.
+// E-079: under load during a move, offsets stay contiguous, no read is out of range, and the high watermark never
+// decreases.
 func TestE079_a_move_under_load(t *testing.T) {
 	t.Parallel()
 	n := moving(t)
@@ -219,15 +219,16 @@ func TestE079_a_move_under_load(t *testing.T) {
 	}
 }
 
-// E-080: while a partition moves it is wanted elsewhere: the first copy goes. An unknown path is 57, the directory that it
-// is in nothing, and ends the move; a partition without a replica here 9, and the wish is kept; an unknown one 3.
-func TestE080_other_directories_are_wanted(t *testing.T) {
+// E-080: a new target deletes the first future replica, and the current directory cancels the move. An unknown path
+// gets LOG_DIR_NOT_FOUND and an unknown partition UNKNOWN_TOPIC_OR_PARTITION. An unhosted one gets
+// REPLICA_NOT_AVAILABLE, and its directory is remembered.
+func TestE080_move_target_changes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := moving(t)
 		n.create("t", 1)
 		n.mustProduce("t", 50)
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(100000, n.m.now())
+		n.m.moveRate.charge(100000, n.m.now())
 		n.move("/b")
 		n.move("/c")
 		if got := found(t, n.fs); !slices.Equal(got, []string{"/data/t-0", "/b/t-0...-delete", "/c/t-0...-future"}) {
@@ -270,9 +271,9 @@ func TestE080_other_directories_are_wanted(t *testing.T) {
 	})
 }
 
-// E-081: the replica that is copied is cut to 60 while it moves. Its copy, at 80, is cut too and catches up; one at 55 stays
-// as it is. In the end the epochs are equal.
-func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
+// E-081: the source is truncated to 60 during a move. A future replica at 80 truncates too, one at 55 does not, and
+// both end with the source's epochs.
+func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 	for _, at := range []int64{80, 55} {
 		synctest.Test(t, func(t *testing.T) {
 			n := moving(t)
@@ -288,10 +289,10 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 			}
 			p := n.partition("t")
 			n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-			n.m.moveRate.took(10_000_000, n.m.now())
+			n.m.moveRate.charge(10_000_000, n.m.now())
 			n.move("/b")
 			settle(time.Second)
-			copied, ok := n.m.o.Dirs.Future(kafka.TopicPartition{Topic: "t"})
+			future, ok := n.m.o.Dirs.Future(kafka.TopicPartition{Topic: "t"})
 			if !ok {
 				t.Fatal("no copy")
 			}
@@ -299,12 +300,12 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if copied.View().EndOffset == 0 {
-				if _, err := copied.AppendAsFollower(raw, 1); err != nil {
+			if future.View().EndOffset == 0 {
+				if _, err := future.AppendAsFollower(raw, 1); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := copied.TruncateTo(at, "for the test"); err != nil {
+			if err := future.TruncateTo(at, "for the test"); err != nil {
 				t.Fatal(err)
 			}
 			n.elect("t", 2)
@@ -340,8 +341,8 @@ func TestE081_the_log_is_cut_while_it_moves(t *testing.T) {
 	}
 }
 
-// E-082: the copy's directory fails: the move is over, the partition goes on where it was. The directory of the replica
-// fails: the copy cannot stand in for it.
+// E-082: if the target directory fails, the move ends and the partition stays online. If the source directory fails,
+// the future replica does not replace it.
 func TestE082_a_directory_fails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := make(chan kafka.UUID, 10)
@@ -350,7 +351,7 @@ func TestE082_a_directory_fails(t *testing.T) {
 		n.create("t", 1)
 		n.mustProduce("t", 50)
 		n.m.setRates(Rates{Leader: 1, Follower: 1, Moves: 1})
-		n.m.moveRate.took(1000000, n.m.now())
+		n.m.moveRate.charge(1000000, n.m.now())
 		n.move("/b")
 		settle(time.Second)
 		n.m.DirectoryOffline("/b", errors.New("pulled out"))
@@ -373,8 +374,8 @@ func TestE082_a_directory_fails(t *testing.T) {
 	})
 }
 
-// E-082, and P8: the process dies at any change to the disk during a move, with or without what was not synced. Each time
-// one replica is left after the start, with every record, and the move can be made again.
+// E-082, and P8: a crash at any disk operation of a move, with or without loss of unsynced data, leaves one complete
+// replica, and the move can be repeated.
 func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
 	t.Parallel()
 	for _, loss := range []vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced} {
@@ -389,12 +390,11 @@ func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
 	}
 }
 
-// changesDisk are the operations that change what a crash leaves.
+// changesDisk is the set of operations that affect the state after a crash.
 var changesDisk = map[vfs.OpKind]bool{vfs.OpWrite: true, vfs.OpTruncate: true, vfs.OpSync: true, vfs.OpRename: true, vfs.OpRemove: true,
 	vfs.OpMkdir: true, vfs.OpSyncDir: true, vfs.OpCreate: true}
 
-// crashWhileMoving takes the picture of the disk before change number stop since the move began; it is true when the move
-// was done before.
+// crashWhileMoving crashes before the move's stop-th disk change. It reports whether the move finished first.
 func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -455,8 +455,8 @@ func crashWhileMoving(t *testing.T, loss vfs.Loss, stop int) (finished bool) {
 	return finished
 }
 
-// The controller hears of a move when the copy has everything, and the copy takes over only when metadata say so. A cancel
-// after that takes the report back.
+// A caught-up future replica is reported to the controller and promoted only after the metadata confirms it. Canceling
+// then reverts the assignment.
 func TestAMoveWaitsForTheController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
@@ -491,18 +491,17 @@ func TestAMoveWaitsForTheController(t *testing.T) {
 	})
 }
 
-// A copy that holds records which were cut from the log is not promoted, even if the log's latest batches would fit
-// behind it.
-func TestADivergedCopyIsNotPromoted(t *testing.T) {
+// A future replica with records that the source truncated is not promoted, even if the source's next batches would fit.
+func TestDivergedFutureReplicaIsNotPromoted(t *testing.T) {
 	t.Parallel()
 	n := moving(t)
 	n.create("t", 1)
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
 	p := n.partition("t")
-	copied, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
+	future, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
 	if err == nil {
-		_, err = copied.AppendAsFollower([]byte(n.bytesOf()), 0)
+		_, err = future.AppendAsFollower([]byte(n.bytesOf()), 0)
 	}
 	if err == nil {
 		err = p.log().TruncateTo(5, "for the test")
@@ -513,13 +512,13 @@ func TestADivergedCopyIsNotPromoted(t *testing.T) {
 	n.elect("t", 1)
 	n.mustProduce("t", 5)
 	n.mustProduce("t", 5)
-	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(copied); promoted || err != nil {
+	if promoted, err := (&move{m: n.m, p: p, dest: "/b"}).promote(future); promoted || err != nil {
 		t.Errorf("promoted: %t, %v", promoted, err)
 	}
 }
 
-// The controller has noted a move, and the log's own disk is gone before the swap: no empty log takes its place.
-func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
+// If the source disk is lost between the directory assignment and promotion, no empty log is created.
+func TestOrphanedFutureReplicaPreventsEmptyLog(t *testing.T) {
 	t.Parallel()
 	a, b := kafka.UUID{0: 9, 15: 1}, kafka.UUID{0: 9, 15: 2}
 	with := func(o *Options) { o.Directories = map[kafka.UUID]string{a: "/data", b: "/b"} }
@@ -543,7 +542,7 @@ func TestNoEmptyLogBesideAnOrphanedCopy(t *testing.T) {
 	}
 }
 
-// A full disk at the swap ends the move, and the same wish begins another.
+// A full disk during promotion aborts the move, and repeating the request starts a new one.
 func TestAMoveThatFailsAtTheSwapCanBeRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := moving(t)

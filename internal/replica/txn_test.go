@@ -27,22 +27,22 @@ func endOf(id int64, epoch int16, commit bool, coordinator int32) []byte {
 	return record.NewEndTxnBatch(record.EndTxnMarker{Commit: commit, ProducerID: id, ProducerEpoch: epoch, CoordinatorEpoch: coordinator}, 1000)
 }
 
-// mark appends a marker as its coordinator asks for it.
+// mark appends a transaction marker as a coordinator would.
 func (n *node) mark(topic string, timeout time.Duration, marker []byte) *DelayedProduce {
 	n.t.Helper()
 	return n.m.Produce(ProduceRequest{Acks: -1, Timeout: timeout, Origin: log.OriginCoordinator, Partitions: []ProducePartition{{Topic: topic, Records: marker}}})
 }
 
-// coordinatorOf answers in the place of a transaction coordinator.
-type coordinatorOf struct {
-	asked   []TxnVerification
-	answers func(TxnVerification) []error
+// fakeCoordinator is a stub transaction coordinator.
+type fakeCoordinator struct {
+	requested []TxnVerification
+	responses func(TxnVerification) []error
 }
 
-func (c *coordinatorOf) verify(_ context.Context, v TxnVerification) []error {
-	c.asked = append(c.asked, v)
-	if c.answers != nil {
-		return c.answers(v)
+func (c *fakeCoordinator) verify(_ context.Context, v TxnVerification) []error {
+	c.requested = append(c.requested, v)
+	if c.responses != nil {
+		return c.responses(v)
 	}
 	return make([]error, len(v.Partitions))
 }
@@ -62,11 +62,11 @@ func (n *node) admitted(version int16, topics []string, batches ...[]byte) ([]Pr
 	return d.Results(), nil
 }
 
-// TestAdmitTransaction: the coordinator is asked once for the partitions in which the transaction is not open, and about
-// nothing else; each partition stands by its answer, and by what it says itself. From version 12 on it is asked to add.
+// TestAdmitTransaction: one verification request covers exactly the partitions without an open transaction, and each
+// gets its own result. From Produce v12, the partitions are added.
 func TestAdmitTransaction(t *testing.T) {
 	t.Parallel()
-	var c coordinatorOf
+	var c fakeCoordinator
 	n := newNode(t, func(o *Options) { o.VerifyTxn = c.verify })
 	n.register(1, 2)
 	for _, topic := range []string{"a", "b", "c"} {
@@ -75,36 +75,35 @@ func TestAdmitTransaction(t *testing.T) {
 	n.create("led-elsewhere", 1, 1, 2)
 	n.elect("led-elsewhere", 2)
 	errOther := errors.New("not part of it")
-	c.answers = func(v TxnVerification) []error { return []error{nil, errOther} }
+	c.responses = func(v TxnVerification) []error { return []error{nil, errOther} }
 	got, err := n.admitted(11, []string{"a", "led-elsewhere", "b", "c", "unknown"}, txnBatch(7, 3, 0), txnBatch(7, 3, 0), txnBatch(7, 3, 0), stamped(1, 0), txnBatch(7, 3, 0))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []string{"0", "6", errOther.Error(), "0", "3"} {
-		if said := kind(got[i].Err); said != want {
-			t.Errorf("%s: %s, want %s", got[i].Topic, said, want)
+		if logged := kind(got[i].Err); logged != want {
+			t.Errorf("%s: %s, want %s", got[i].Topic, logged, want)
 		}
 	}
-	if len(c.asked) != 1 || fmt.Sprint(c.asked[0]) != "{tx 7 3 false [a-0 b-0]}" {
-		t.Errorf("asked %+v", c.asked)
+	if len(c.requested) != 1 || fmt.Sprint(c.requested[0]) != "{tx 7 3 false [a-0 b-0]}" {
+		t.Errorf("asked %+v", c.requested)
 	}
-	c.answers = nil
+	c.responses = nil
 	if got, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 1), txnBatch(7, 3, 0)); err != nil || got[0].Err != nil || got[1].Err != nil || got[0].BaseOffset != 1 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if len(c.asked) != 2 || fmt.Sprint(c.asked[1]) != "{tx 7 3 true [b-0]}" {
-		t.Errorf("asked %+v", c.asked[1:])
+	if len(c.requested) != 2 || fmt.Sprint(c.requested[1]) != "{tx 7 3 true [b-0]}" {
+		t.Errorf("asked %+v", c.requested[1:])
 	}
-	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.asked) != 2 {
-		t.Errorf("two producers: %v, asked %d times", err, len(c.asked))
+	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2), txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.requested) != 2 {
+		t.Errorf("two producers: %v, asked %d times", err, len(c.requested))
 	}
-	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.asked) != 2 {
-		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.asked))
+	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil || !errors.Is(got[0].Err, producer.ErrInvalidProducerEpoch) || len(c.requested) != 2 {
+		t.Errorf("fenced: %+v, %v, asked %d times", got, err, len(c.requested))
 	}
 }
 
-// TestNoCoordinator: as long as there is no transaction coordinator nobody can confirm a transaction, and the producer is
-// to try again.
+// TestNoCoordinator: without a transaction coordinator, verification fails with a retriable error.
 func TestNoCoordinator(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -114,11 +113,11 @@ func TestNoCoordinator(t *testing.T) {
 	}
 }
 
-// TestB068_batch_behind_an_abort: after the marker that aborted its transaction a producer's next batch is not taken unless
-// it is verified anew, and the last stable offset stays at the high watermark; so is a batch whose verification was under way.
+// TestB068_batch_behind_an_abort: after an abort marker, a batch needs a new verification, even if one was in flight.
+// The last stable offset stays at the high watermark.
 func TestB068_batch_behind_an_abort(t *testing.T) {
 	t.Parallel()
-	var c coordinatorOf
+	var c fakeCoordinator
 	n := newNode(t, func(o *Options) { o.VerifyTxn = c.verify })
 	n.create("t", 1)
 	stable := func(when string, want int64) {
@@ -133,12 +132,12 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 	<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 	stable("aborted", 2)
 	notPart := errors.New("the partition is not part of the transaction")
-	c.answers = func(TxnVerification) []error { return []error{notPart} }
+	c.responses = func(TxnVerification) []error { return []error{notPart} }
 	if got, err := n.admitted(9, []string{"t"}, txnBatch(7, 0, 1)); err != nil || !errors.Is(got[0].Err, notPart) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	stable("refused", 2)
-	c.answers = func(TxnVerification) []error {
+	c.responses = func(TxnVerification) []error {
 		<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 		return []error{nil}
 	}
@@ -148,8 +147,8 @@ func TestB068_batch_behind_an_abort(t *testing.T) {
 	stable("a marker in between", 3)
 }
 
-// TestMarkersWaitForReplicas: a marker counts when the in-sync replicas have it: until then the last stable offset stays, and
-// its coordinator waits, for as long as its time. With too few in sync it is not written.
+// TestMarkersWaitForReplicas: the last stable offset and the coordinator wait for the ISR to replicate a marker, up to
+// the timeout. Under min ISR, the marker is not written.
 func TestMarkersWaitForReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
@@ -203,8 +202,8 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 	})
 }
 
-// TestLateTransactions: a partition counts as one with a hanging transaction when that is open for longer than the longest
-// time there is and five minutes, since its producer was last heard of, and no more when it was ended.
+// TestLateTransactions: an open transaction counts as late once its producer has been idle for the maximum timeout plus
+// five minutes, until it ends.
 func TestLateTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t, func(o *Options) { o.TxnMaxTimeout = time.Minute })

@@ -106,7 +106,7 @@ func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
 	n.start()
 	n.mustReady()
 	serves("after a restart without the volume")
-	if said, _ := os.ReadFile(n.logFile()); !strings.Contains(string(said), "bring its log directory back") {
+	if said, _ := os.ReadFile(n.logFile()); !strings.Contains(string(said), "restore its log directory") {
 		t.Errorf("nothing is said of the missing directory:\n%s", said)
 	}
 	n.kill()

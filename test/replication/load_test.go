@@ -17,21 +17,21 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// load is clients that write and read t-0 all the while.
+// load is a set of clients that continuously produce to and consume t-0.
 type load struct {
 	*cluster
 	seeds            []string
 	writers, readers sync.WaitGroup
 	enough           atomic.Bool
 
-	mu   sync.Mutex
-	told map[int64]string   // what was acknowledged, by offset
-	seen []map[int64]string // what each reader has got
+	mu    sync.Mutex
+	acked map[int64]string   // acknowledged values, by offset
+	seen  []map[int64]string // values consumed by each reader
 }
 
-// load starts two idempotent producers, and a reader in each group; that of "" assigns itself the partition.
+// load starts two idempotent producers and one reader per group. Group "" uses manual assignment.
 func (c *cluster) load(groups ...string) *load {
-	l := &load{cluster: c, told: map[int64]string{}}
+	l := &load{cluster: c, acked: map[int64]string{}}
 	for _, b := range c.brokers {
 		l.seeds = append(l.seeds, b.addr)
 	}
@@ -61,7 +61,7 @@ func (l *load) startWriter(prefix string) {
 			var err error
 			select {
 			case err = <-done:
-			case <-time.After(2 * patience):
+			case <-time.After(2 * waitTimeout):
 				err = context.DeadlineExceeded
 			}
 			if err != nil {
@@ -70,7 +70,7 @@ func (l *load) startWriter(prefix string) {
 				}
 				return
 			}
-			l.note(l.told, r.Offset, r.Value)
+			l.note(l.acked, r.Offset, r.Value)
 		}
 	})
 }
@@ -135,39 +135,40 @@ func (l *load) count(of map[int64]string) int {
 // written waits until ten more records are acknowledged.
 func (l *load) written() {
 	l.t.Helper()
-	want := l.count(l.told) + 10
-	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.told); return n >= want, fmt.Sprint(n, " of ", want) })
+	want := l.count(l.acked) + 10
+	l.until("more records are acknowledged", func() (bool, string) { n := l.count(l.acked); return n >= want, fmt.Sprint(n, " of ", want) })
 }
 
 // consumed waits until each reader has as many records as are acknowledged now.
 func (l *load) consumed() {
 	l.t.Helper()
-	want := l.count(l.told)
+	want := l.count(l.acked)
 	for i, seen := range l.seen {
 		l.until(fmt.Sprintf("reader %d has caught up", i), func() (bool, string) { n := l.count(seen); return n >= want, fmt.Sprint(n, " of ", want) })
 	}
 }
 
-// census ends the writing: the brokers and the readers have just what was acknowledged, at the offsets that were told.
-func (l *load) census(brokers ...int32) {
+// verify stops the producers and checks that brokers and readers have exactly the acknowledged records at their
+// offsets.
+func (l *load) verify(brokers ...int32) {
 	l.t.Helper()
 	l.enough.Store(true)
 	l.writers.Wait()
-	if held := values(l.t, l.equal("t", int64(len(l.told)), brokers...)); !maps.Equal(held, l.told) {
-		l.t.Errorf("the log holds %v, acknowledged was %v", held, l.told)
+	if held := values(l.t, l.equal("t", int64(len(l.acked)), brokers...)); !maps.Equal(held, l.acked) {
+		l.t.Errorf("the log holds %v, acknowledged was %v", held, l.acked)
 	}
 	l.consumed()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for i, seen := range l.seen {
-		if !maps.Equal(seen, l.told) {
-			l.t.Errorf("reader %d has got %v, acknowledged was %v", i, seen, l.told)
+		if !maps.Equal(seen, l.acked) {
+			l.t.Errorf("reader %d has got %v, acknowledged was %v", i, seen, l.acked)
 		}
 	}
 }
 
-// E-070: a partition moves from brokers 1 and 2 to 2 and 3 under load: the leader epoch rises when 1 leaves, no record is
-// lost, and a consumer that reads along is told of no truncation.
+// E-070: reassigning from brokers 1 and 2 to 2 and 3 under load bumps the leader epoch and loses no records. A
+// concurrent consumer sees no truncation.
 func TestE070_reassignment_under_load(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000")
@@ -183,14 +184,14 @@ func TestE070_reassignment_under_load(t *testing.T) {
 		t.Errorf("before %+v, after %+v", before, after)
 	}
 	l.written()
-	l.census(2, 3)
+	l.verify(2, 3)
 	if lines := c.brokers[2].Lines("truncating"); len(lines) > 0 {
 		t.Errorf("something was cut: %v", lines)
 	}
 }
 
-// B-128: brokers are killed and paused under idempotent producers, a reader on its own and one in a group that commits by
-// itself: each value is there once, at the offset that was told, and no reader skips one or goes back without a rebalance.
+// B-128: under broker kills and pauses, each idempotently produced value is stored once at its returned offset. Neither
+// a standalone nor an auto-committing group consumer skips records or rewinds without a rebalance.
 func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=3000", "min.insync.replicas=2")
@@ -213,5 +214,5 @@ func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 		heal()
 		l.written()
 	}
-	l.census(1, 2, 3)
+	l.verify(1, 2, 3)
 }

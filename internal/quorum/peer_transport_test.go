@@ -6,16 +6,18 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stelelog/stele/internal/wire"
 )
 
-// A leader's process that is killed may close a connection before its listener, so that the next one is let in and ended
-// too: its followers look until it refuses, and do not wait for an election timeout.
-func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
+// A killed leader may briefly accept new connections. Followers keep probing until they get ECONNREFUSED, and skip the
+// election timeout.
+func TestExitingLeaderIsProbedUntilConnectionRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
@@ -35,8 +37,8 @@ func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
 		defer m.Close()
 		m.Attach(follower)
 		i := slices.IndexFunc(follower.Status().Voters, func(v Voter) bool { return v.VoterID == id })
-		lane := newLane(&peer{mesh: m, voter: follower.Status().Voters[i]}, false)
-		lane.examine()
+		sendQueue := newSendQueue(&peer{transport: m, voter: follower.Status().Voters[i]}, false)
+		sendQueue.probe()
 		synctest.Wait()
 		if leader := follower.Status().LeaderID; leader == id || dials != len(answers) {
 			t.Errorf("after %d looks the leader is %d", dials, leader)
@@ -45,8 +47,8 @@ func TestDyingLeaderIsLookedAtUntilItRefuses(t *testing.T) {
 	})
 }
 
-// Only a controller whose voters are all strangers, by node and directory, is taken for one of another quorum.
-func TestWhoIsOfAnotherQuorum(t *testing.T) {
+// A controller belongs to another quorum only if its voter set is disjoint by node and directory ID.
+func TestCheckSameQuorum(t *testing.T) {
 	t.Parallel()
 	namesake := testVoter(1)
 	namesake.VoterDirectoryID[1]++
@@ -65,4 +67,25 @@ func TestWhoIsOfAnotherQuorum(t *testing.T) {
 			t.Errorf("one that %s: %v, want %v", c.name, err, c.want)
 		}
 	}
+}
+
+func TestUnreachableVoterWarnsOnlyAfterStartupGrace(t *testing.T) {
+	var logs strings.Builder
+	m := NewMesh(MeshOptions{Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	defer m.Close()
+	start := time.Now()
+	q := &sendQueue{peer: &peer{transport: m}, graceEnd: start.Add(peerStartupGrace)}
+	expect := func(err error, after time.Duration, level string) {
+		t.Helper()
+		logs.Reset()
+		q.logFailure(err, start.Add(after))
+		if !strings.Contains(logs.String(), "level="+level) {
+			t.Errorf("%v after %s: logged %q, want level %s", err, after, logs.String(), level)
+		}
+	}
+	expect(errIdentityMismatch, 0, "WARN")
+	expect(ErrBrokerNotAvailable, 0, "INFO")
+	expect(ErrBrokerNotAvailable, peerStartupGrace, "WARN")
+	q.reached()
+	expect(ErrBrokerNotAvailable, 0, "WARN")
 }
