@@ -59,8 +59,8 @@ type Options struct {
 	FullDirectories func() [][16]byte
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
-	OnStanding func(problem string)
-	Logger     *slog.Logger
+	OnHealthChange func(problem string)
+	Logger         *slog.Logger
 }
 
 // Broker manages this node's broker role in the cluster. Create it with New, then call Start once.
@@ -241,7 +241,7 @@ func (b *Broker) Epoch() int64 { return b.life.epoch.Load() }
 func (b *Broker) State() State { return b.life.State() }
 
 // Rejection returns why the controller rejects this broker's registration or heartbeats, or "".
-func (b *Broker) Refused() string {
+func (b *Broker) Rejection() string {
 	if reason := b.life.rejected.Load(); reason != nil {
 		return *reason
 	}
@@ -276,7 +276,7 @@ func (b *Broker) Controller(ctx context.Context, req kmsg.Request) (kmsg.Respons
 
 // ReportDirectory queues a replica's directory assignment for the controller, without blocking. kafka.DirLost marks its
 // log as unusable.
-func (b *Broker) ReportPlace(topic kafka.UUID, partition int32, dir kafka.UUID) {
+func (b *Broker) ReportDirectory(topic kafka.UUID, partition int32, dir kafka.UUID) {
 	b.assignments.add(kafka.TopicIDPartition{TopicID: topic, Partition: partition}, dir)
 }
 

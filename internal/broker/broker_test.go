@@ -76,7 +76,7 @@ func startBrokerWithHealth(t *testing.T, f *fakeController, onHealthChange func(
 		NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 		Controllers:       []Controller{{ID: -1, Addr: f.listener.Addr().String()}},
 		HeartbeatInterval: 100 * time.Millisecond, RegistrationTimeout: 10 * time.Second, QuorumRequestTimeout: 2 * time.Second,
-		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnStanding: onHealthChange,
+		ShutdownTimeout: 5 * time.Second, LogDirFailureTimeout: time.Second, Publish: p.take, OnHealthChange: onHealthChange,
 		Logger: slog.New(slog.DiscardHandler),
 	})
 	b.Start()
@@ -330,8 +330,8 @@ func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 			t.Fatalf("code %d was not told", step.code)
 		}
 	}
-	if b.Refused() != "" {
-		t.Fatalf("still refused: %q", b.Refused())
+	if b.Rejection() != "" {
+		t.Fatalf("still refused: %q", b.Rejection())
 	}
 }
 
@@ -344,10 +344,10 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 	b, _ := startBroker(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	for !strings.Contains(b.Refused(), "share.version 2") {
+	for !strings.Contains(b.Rejection(), "share.version 2") {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("refused for %q", b.Refused())
+			t.Fatalf("refused for %q", b.Rejection())
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -381,9 +381,9 @@ func TestDirectoryAssignmentsAreRetried(t *testing.T) {
 	defer cancel()
 	one, two := kafka.UUID{15: 201}, kafka.UUID{15: 202}
 	for partition := range int32(3000) { // more than one request takes
-		b.ReportPlace(kafka.UUID{0: 7}, partition, one)
+		b.ReportDirectory(kafka.UUID{0: 7}, partition, one)
 	}
-	b.ReportPlace(kafka.UUID{0: 7}, 5, two)
+	b.ReportDirectory(kafka.UUID{0: 7}, 5, two)
 	if err := b.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}

@@ -278,8 +278,8 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 func (l *lifecycle) setHealth(problem string) {
 	if problem != l.problem {
 		l.problem = problem
-		if l.opts.OnStanding != nil {
-			l.opts.OnStanding(problem)
+		if l.opts.OnHealthChange != nil {
+			l.opts.OnHealthChange(problem)
 		}
 	}
 }

@@ -429,7 +429,7 @@ func markerOutcome(err error) coordinator.MarkerOutcome {
 		return coordinator.MarkerWritten
 	case errors.Is(err, kerr.InvalidProducerEpoch), errors.Is(err, kerr.TransactionCoordinatorFenced),
 		errors.Is(err, producer.ErrInvalidProducerEpoch), errors.Is(err, producer.ErrCoordinatorFenced):
-		return coordinator.MarkerRefused
+		return coordinator.MarkerRejected
 	}
 	return coordinator.MarkerRetry
 }

@@ -371,7 +371,7 @@ func TestHTTP(t *testing.T) {
 	for line := range strings.Lines(body + partitions) {
 		if name, ok := strings.CutPrefix(line, "# TYPE stele_"); ok {
 			if name, _, _ = strings.Cut("stele_"+name, " "); !known[name] {
-				t.Errorf("%s is not in docs/metrics.md", name)
+				t.Errorf("%s is not in docs/reference/metrics.md", name)
 			}
 		}
 	}

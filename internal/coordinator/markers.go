@@ -30,7 +30,7 @@ type MarkerOutcome int
 const (
 	MarkerRetry MarkerOutcome = iota
 	MarkerWritten
-	MarkerRefused
+	MarkerRejected
 )
 
 // Exponential backoff for marker retries.
@@ -308,7 +308,7 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 			switch outcome {
 			case MarkerWritten:
 				written = append(written, tp)
-			case MarkerRefused:
+			case MarkerRejected:
 				rejected = true
 				m.host.logger.Warn("transaction marker rejected: fenced by a newer epoch", "transactionalId", t.marker.ID,
 					"producerId", t.marker.ProducerID, "producerEpoch", t.marker.ProducerEpoch, "coordinatorEpoch", t.owner.epoch, "topic", tp.Topic, "partition", tp.Partition)

@@ -172,7 +172,7 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 		if got := stateOf(t, tx, "gone"); got != "CompleteCommit" {
 			t.Errorf("with a partition that is no more: %s", got)
 		}
-		l.result = func(int32, Marker) []MarkerOutcome { return []MarkerOutcome{MarkerRefused} }
+		l.result = func(int32, Marker) []MarkerOutcome { return []MarkerOutcome{MarkerRejected} }
 		mustAddAndEnd(t, tx, "refused", mustInit(t, tx, "refused"), both()[0])
 		<-time.After(10 * time.Second)
 		if got := stateOf(t, tx, "refused"); got != "PrepareCommit" {

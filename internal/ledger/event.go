@@ -1,5 +1,5 @@
 // Package ledger records a node's events: elections, truncations, rebalances and other changes, each with its reason,
-// actor and cost. docs/events.md describes them for operators.
+// actor and cost. docs/reference/events.md describes them for operators.
 //
 // Start with [Entry] and [Record]. An entry has a [Reason] code and one typed [Payload] per [Kind]. Record derives the
 // stored [Event], the counter and the log line from it, so the three cannot disagree.

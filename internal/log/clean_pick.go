@@ -89,7 +89,7 @@ func overdue(v *View, from int, before int64) (bool, error) {
 
 // segmentMaxTimestamp returns the max timestamp of segment i, or its modification time if it has none.
 func (l *Log) segmentMaxTimestamp(v *View, i int) int64 {
-	if t := v.state(i).largest.timestamp; t >= 0 {
+	if t := v.state(i).maxTimestamp.timestamp; t >= 0 {
 		return t
 	}
 	info, err := l.o.FS.Stat(filepath.Join(l.Dir(), logName(v.list.segs[i].base)))

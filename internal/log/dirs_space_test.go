@@ -110,7 +110,7 @@ func TestE072_reserve_rejects_only_clients(t *testing.T) {
 	}
 	fault.SetUsage("/a", 1<<30, 14000) // above the hysteresis margin, but too little for the rejected write
 	d.CheckDiskSpace(x.now.Add(2 * time.Second))
-	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Refused != 2 || status[1].Level != diskspace.Plenty {
+	if status := d.DiskSpace(); len(status) != 2 || status[0].Level != diskspace.Reserve || status[0].Rejected != 2 || status[1].Level != diskspace.Plenty {
 		t.Errorf("%+v", status)
 	}
 	fault.SetUsage("/a", 1<<30, 1<<29)

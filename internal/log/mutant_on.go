@@ -26,8 +26,8 @@ func (v *View) fillLargest(seg *segment, st *segmentState) timestampOffset {
 	if known, ok := lazily.Load(seg); ok && !v.unfilled {
 		return known.(timestampOffset)
 	}
-	lazily.Store(seg, st.largest)
-	return st.largest
+	lazily.Store(seg, st.maxTimestamp)
+	return st.maxTimestamp
 }
 
 func unfilled(seg *segment) bool {
@@ -37,12 +37,12 @@ func unfilled(seg *segment) bool {
 
 func takeLargest(seg *segment, st *segmentState) {
 	if known, ok := lazily.Load(seg); ok {
-		st.largest = known.(timestampOffset)
+		st.maxTimestamp = known.(timestampOffset)
 	}
 }
 
 func keepLargest(seg *segment, st *segmentState) {
-	if st.largest.timestamp >= 0 {
-		lazily.Store(seg, st.largest)
+	if st.maxTimestamp.timestamp >= 0 {
+		lazily.Store(seg, st.maxTimestamp)
 	}
 }

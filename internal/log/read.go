@@ -186,7 +186,7 @@ func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 		return Found{}, false, err
 	}
 	for i := v.list.find(v.LogStartOffset); i < len(v.list.segs); i++ {
-		if v.largest(i).timestamp < ts {
+		if v.maxTimestamp(i).timestamp < ts {
 			continue
 		}
 		f, ok, err = v.findTime(i, ts)
@@ -259,7 +259,7 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	}
 	best, largest := -1, timestampOffset{record.NoTimestamp, -1}
 	for i := v.list.find(v.LogStartOffset); i < len(v.list.segs); i++ {
-		l := v.largest(i)
+		l := v.maxTimestamp(i)
 		if v.list.segs[i].base < v.LogStartOffset && l.timestamp >= 0 {
 			// DeleteRecords may have removed that record, even from the middle of a batch.
 			b, ok, err := v.locate(i, l.offset)

@@ -393,8 +393,8 @@ func (d *loader) findEnd(i int) (bool, error) {
 		if b.BaseOffset() < seg.base {
 			return false, nil
 		}
-		if b.MaxTimestamp() > st.largest.timestamp {
-			st.largest = timestampOffset{b.MaxTimestamp(), b.LastOffset()}
+		if b.MaxTimestamp() > st.maxTimestamp.timestamp {
+			st.maxTimestamp = timestampOffset{b.MaxTimestamp(), b.LastOffset()}
 		}
 		st.end = b.NextOffset()
 		pos += int64(b.Length())

@@ -337,7 +337,7 @@ func (l *Log) readIndexes(base int64, st *segmentState) (rebuild, err error) {
 	}
 	if n := len(st.times.Entries); n > 0 {
 		e := st.times.Entries[n-1]
-		st.largest = timestampOffset{e.Timestamp, base + int64(e.RelativeOffset)}
+		st.maxTimestamp = timestampOffset{e.Timestamp, base + int64(e.RelativeOffset)}
 	}
 	return nil, nil
 }

@@ -98,7 +98,7 @@ func (l *Log) stateOf(i int) *segmentState {
 
 // retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none.
 func (l *Log) retentionTimestamp(i int) int64 {
-	if t := l.stateOf(i).largest.timestamp; t >= 0 {
+	if t := l.stateOf(i).maxTimestamp.timestamp; t >= 0 {
 		return t
 	}
 	info, err := l.o.FS.Stat(l.path(logName(l.list.segs[i].base)))

@@ -45,7 +45,7 @@ func (l *Log) createSegment(base int64) (*segment, error) {
 
 // emptyState returns the state of an empty segment.
 func emptyState(base int64) segmentState {
-	return segmentState{end: base, largest: timestampOffset{record.NoTimestamp, base}}
+	return segmentState{end: base, maxTimestamp: timestampOffset{record.NoTimestamp, base}}
 }
 
 func (l *Log) newMeta() activeMeta {
@@ -63,8 +63,8 @@ func removeIfExists(fsys vfs.FS, path string) error {
 // add accounts for an appended batch and adds index entries if due. sinceIndexEntry counts the bytes since the last
 // entry.
 func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, interval int64) {
-	if b.maxTimestamp > st.largest.timestamp {
-		st.largest = timestampOffset{b.maxTimestamp, b.last}
+	if b.maxTimestamp > st.maxTimestamp.timestamp {
+		st.maxTimestamp = timestampOffset{b.maxTimestamp, b.last}
 	}
 	if *sinceIndexEntry > interval && st.size <= math.MaxInt32 {
 		st.offsets.Entries = append(st.offsets.Entries, index.OffsetEntry{RelativeOffset: int32(b.last - base), Position: int32(st.size)})
@@ -79,10 +79,10 @@ func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, in
 // addTimeEntry indexes the largest timestamp so far, if it is later than the last one indexed.
 func (st *segmentState) addTimeEntry(base int64) {
 	n := len(st.times.Entries)
-	if st.largest.timestamp < 0 || n > 0 && st.times.Entries[n-1].Timestamp >= st.largest.timestamp {
+	if st.maxTimestamp.timestamp < 0 || n > 0 && st.times.Entries[n-1].Timestamp >= st.maxTimestamp.timestamp {
 		return
 	}
-	st.times.Entries = append(st.times.Entries, index.TimeEntry{Timestamp: st.largest.timestamp, RelativeOffset: int32(st.largest.offset - base)})
+	st.times.Entries = append(st.times.Entries, index.TimeEntry{Timestamp: st.maxTimestamp.timestamp, RelativeOffset: int32(st.maxTimestamp.offset - base)})
 }
 
 // truncate returns the state truncated to byte position pos and end offset end. Appending to the result does not affect

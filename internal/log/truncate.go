@@ -72,7 +72,7 @@ func (l *Log) truncateAt(offset int64) error {
 		return err
 	}
 	st = st.truncate(seg.base, pos, end)
-	if st.largest, err = scanMaxTimestamp(seg.file, seg.base, &st); err != nil {
+	if st.maxTimestamp, err = scanMaxTimestamp(seg.file, seg.base, &st); err != nil {
 		return err
 	}
 	first, err := firstTimestamp(seg.file, st.size)

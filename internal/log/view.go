@@ -72,12 +72,12 @@ func (v *View) state(i int) *segmentState {
 	return &v.list.segs[i].sealed
 }
 
-// largest returns the max timestamp of segment i.
-func (v *View) largest(i int) timestampOffset {
+// maxTimestamp returns the max timestamp of segment i.
+func (v *View) maxTimestamp(i int) timestampOffset {
 	if mutantLazyLargest {
 		return v.fillLargest(v.list.segs[i], v.state(i))
 	}
-	return v.state(i).largest
+	return v.state(i).maxTimestamp
 }
 
 // Segments describes the segments, oldest first.
@@ -85,7 +85,7 @@ func (v *View) Segments() []SegmentInfo {
 	out := make([]SegmentInfo, len(v.list.segs))
 	for i, s := range v.list.segs {
 		st := v.state(i)
-		out[i] = SegmentInfo{BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: st.largest.timestamp}
+		out[i] = SegmentInfo{BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: st.maxTimestamp.timestamp}
 	}
 	return out
 }
@@ -147,12 +147,12 @@ type timestampOffset struct {
 // segmentState is the mutable state of a segment, copied by value into each view. Its slices are append-only, so copies
 // are unaffected by later writes.
 type segmentState struct {
-	size    int64 // bytes
-	end     int64 // offset after the last batch; base when empty
-	largest timestampOffset
-	offsets index.Offsets
-	times   index.Times
-	txns    []index.TxnEntry
+	size         int64 // bytes
+	end          int64 // offset after the last batch; base when empty
+	maxTimestamp timestampOffset
+	offsets      index.Offsets
+	times        index.Times
+	txns         []index.TxnEntry
 }
 
 // segment is one .log file. It is closed when neither the log nor a view refers to it.

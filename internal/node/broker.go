@@ -91,7 +91,7 @@ func (n *Node) startBroker() error {
 		InitialDelay:                    max(n.config.Duration("log.initial.task.delay.ms"), time.Millisecond), // 0 would be the default
 		TxnMaxTimeout:                   n.config.Duration("transaction.max.timeout.ms"),
 		DirectoryFailed:                 n.directoryFailed,
-		Leader:                          n.leader, Follow: n.opts.Follow, Now: n.opts.Now,
+		Leader:                          n.leader, OnFollow: n.opts.Follow, Now: n.opts.Now,
 		Fetchers: func(image *metadata.Image) int {
 			return broker.Settings(image, n.config, n.id).Int("num.replica.fetchers")
 		},
@@ -104,7 +104,7 @@ func (n *Node) startBroker() error {
 			return n.txnChannel.VerifyProduce(ctx, v)
 		},
 		DirectoryAssigned: func(topic kafka.UUID, partition int32, dir kafka.UUID) {
-			n.broker.ReportPlace(topic, partition, dir)
+			n.broker.ReportDirectory(topic, partition, dir)
 		},
 	})
 	n.onStop(func() {
@@ -140,7 +140,7 @@ func (n *Node) startBroker() error {
 		QuorumRequestTimeout: n.config.Duration("controller.quorum.request.timeout.ms"),
 		ShutdownTimeout:      30 * time.Second,
 		LogDirFailureTimeout: n.config.Duration("log.dir.failure.timeout.ms"),
-		Publish:              n.publish, OnStanding: n.setBrokerReadiness, FullDirectories: n.fullDirectories, Logger: n.logger,
+		Publish:              n.publish, OnHealthChange: n.setBrokerReadiness, FullDirectories: n.fullDirectories, Logger: n.logger,
 	})
 	n.startTransactions()
 	n.image.Store(new(n.broker.Image))

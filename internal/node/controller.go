@@ -42,7 +42,7 @@ func (n *Node) connectControllers() error {
 	for _, l := range n.config.ControllerListeners() {
 		names = append(names, l.Name)
 	}
-	n.peers = quorum.NewMesh(quorum.MeshOptions{
+	n.peers = quorum.NewPeerTransport(quorum.PeerTransportOptions{
 		Identity: n.Identity(), Addresses: addresses, Listeners: names, Dialer: n.dialers.controller,
 		Timeout: n.config.Duration("controller.quorum.request.timeout.ms"), ErrorCode: server.ErrorCode, Logger: n.logger,
 	})
@@ -197,7 +197,7 @@ func (n *Node) formQuorum(ctx context.Context) error {
 	if err := n.writeQuorum(dir, n.plan.IDs[dir], voters); err != nil {
 		return err
 	}
-	n.peers.Wrote()
+	n.peers.MarkWritten()
 	if err := quorum.Formed(n.fs, dir); err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (n *Node) startQuorum(ctx context.Context) error {
 			ElectionTimeout: n.config.Duration("controller.quorum.election.timeout.ms"),
 		},
 		Endpoints: n.controllerEndpoints(), Transport: n.peers, ErrorCode: server.ErrorCode, Logger: n.logger,
-		NeedRoom: n.releaseReserve,
+		OnDiskFull: n.releaseReserve,
 	})
 	if err != nil {
 		return err

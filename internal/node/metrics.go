@@ -201,8 +201,8 @@ func (n *Node) collect(s telemetry.Sink) {
 	s.Value(metricISRChanges, float64(counts.ISRShrinks), "change", "shrink")
 	s.Value(metricISRChanges, float64(counts.ISRExpands), "change", "expand")
 	s.Value(metricUnclean, float64(counts.UncleanElections))
-	s.Value(metricTruncated, float64(counts.CutUncommitted), "part", "uncommitted")
-	s.Value(metricTruncated, float64(counts.CutCommitted), "part", "committed")
+	s.Value(metricTruncated, float64(counts.TruncatedUncommitted), "part", "uncommitted")
+	s.Value(metricTruncated, float64(counts.TruncatedCommitted), "part", "committed")
 	s.Value(metricProduceTimeout, float64(counts.ProduceTimeouts))
 	s.Value(metricEpochsRejected, float64(counts.EpochsFenced), "why", "fenced")
 	s.Value(metricEpochsRejected, float64(counts.EpochsUnknown), "why", "unknown")
@@ -386,7 +386,7 @@ func (n *Node) collectDirs(s telemetry.Sink) {
 		if r.HasTimeLeft {
 			s.Value(metricDirLeft, r.TimeLeft.Seconds(), "dir", r.Path)
 		}
-		s.Value(metricDirRejected, float64(r.Refused), "dir", r.Path)
+		s.Value(metricDirRejected, float64(r.Rejected), "dir", r.Path)
 		s.Value(metricDirThrottled, r.Throttled.Seconds(), "dir", r.Path)
 	}
 	files := n.dirs.Handles()

@@ -44,7 +44,7 @@ type Node struct {
 	newLevel         metadata.Level // metadata.version of a newly formatted cluster
 	server           *network.Server
 	controllerAPI    *server.ControllerAPI
-	peers            *quorum.Mesh // nil without the controller role
+	peers            *quorum.PeerTransport // nil without the controller role
 	brokerAPI        *server.BrokerAPI
 	host             *quorum.Host
 	dirs             *log.Dirs

@@ -69,8 +69,8 @@ func OpenCore(o Options) (*Core, error) {
 	if o.ErrorCode == nil {
 		o.ErrorCode = func(error) int16 { return -1 }
 	}
-	if o.Beside == nil {
-		o.Beside = func(work func()) { go work() }
+	if o.Background == nil {
+		o.Background = func(work func()) { go work() }
 	}
 	o.Config = o.Config.complete()
 	lc := log.DefaultConfig()
@@ -96,7 +96,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	c := &Core{o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{}, voterTimes: map[uint64]voterTimes{}}
 	c.successors = map[uint64]successor{}
 	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
-	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Beside, o.Logger); err != nil {
+	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background, o.Logger); err != nil {
 		return nil, err
 	}
 	for _, rec := range c.snapshotter.head {
@@ -226,8 +226,8 @@ func (c *Core) waitForDiskSpace() bool {
 	if !c.served || c.o.Pause == nil {
 		return false
 	}
-	if !c.full.Swap(true) && c.o.NeedRoom != nil {
-		c.o.NeedRoom()
+	if !c.full.Swap(true) && c.o.OnDiskFull != nil {
+		c.o.OnDiskFull()
 	}
 	return c.o.Pause(diskFullRetryInterval)
 }

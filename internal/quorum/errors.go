@@ -31,17 +31,17 @@ var (
 )
 
 // FencedLeaderEpochError means that the request's leader epoch is older than the current one.
-type FencedLeaderEpochError struct{ Asked, Current int32 }
+type FencedLeaderEpochError struct{ Requested, Current int32 }
 
 func (e *FencedLeaderEpochError) Error() string {
-	return fmt.Sprintf("leader epoch %d is fenced, it is %d now", e.Asked, e.Current)
+	return fmt.Sprintf("leader epoch %d is fenced, it is %d now", e.Requested, e.Current)
 }
 
 // UnknownLeaderEpochError means that the request's leader epoch is newer than the current one.
-type UnknownLeaderEpochError struct{ Asked, Current int32 }
+type UnknownLeaderEpochError struct{ Requested, Current int32 }
 
 func (e *UnknownLeaderEpochError) Error() string {
-	return fmt.Sprintf("leader epoch %d is not known here, it is %d", e.Asked, e.Current)
+	return fmt.Sprintf("leader epoch %d is not known here, it is %d", e.Requested, e.Current)
 }
 
 // PanicError means that a request handler panicked (UNKNOWN_SERVER_ERROR). The metadata is unchanged.
@@ -50,13 +50,13 @@ type PanicError struct{ Value any }
 func (e *PanicError) Error() string { return fmt.Sprintf("request panicked: %v", e.Value) }
 
 // DiskFullError means that a request expired while the metadata log's disk was full. Err is the context's error.
-type NoRoomError struct {
+type DiskFullError struct {
 	Dir string
 	Err error
 }
 
-func (e *NoRoomError) Error() string {
+func (e *DiskFullError) Error() string {
 	return fmt.Sprintf("the disk of the metadata log in %s is full; metadata changes resume when space is freed: %v", e.Dir, e.Err)
 }
 
-func (e *NoRoomError) Unwrap() error { return e.Err }
+func (e *DiskFullError) Unwrap() error { return e.Err }

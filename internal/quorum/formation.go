@@ -101,7 +101,7 @@ func (f *Formation) Decide() (voters []Voter, waitsFor string, err error) {
 }
 
 // MarkWritten records that the agreed set is on disk, so that later statements have Formed set.
-func (f *Formation) Wrote() { f.written = true }
+func (f *Formation) MarkWritten() { f.written = true }
 
 // peerStatement is a peer's latest statement.
 type peerStatement struct {
@@ -123,7 +123,7 @@ func members(voters []Voter) string {
 }
 
 // Observe records a peer's statement.
-func (f *Formation) Heard(from Identity, st Statement) {
+func (f *Formation) Observe(from Identity, st Statement) {
 	stated, formed := st.Voters, st.Formed
 	me := f.self()
 	if from.NodeID == me.VoterID {
@@ -138,7 +138,7 @@ func (f *Formation) Heard(from Identity, st Statement) {
 		}
 		return
 	}
-	one, ok := st.Who(from)
+	one, ok := st.Sender(from)
 	if !ok {
 		return
 	}
@@ -243,7 +243,7 @@ func (e *EmptiedDiskError) Error() string {
 // Form blocks until the given nodes agree on the voter set, and returns it for Format. waiting is called when the
 // description of the missing peers changes. It returns *EmptiedDiskError if the quorum was formed without this
 // directory.
-func (m *Mesh) Form(ctx context.Context, ids []int32, waiting func(string)) ([]Voter, error) {
+func (m *PeerTransport) Form(ctx context.Context, ids []int32, waiting func(string)) ([]Voter, error) {
 	f := NewFormation(func() Voter { return m.self }, ids)
 	m.mu.Lock()
 	m.formation = f
@@ -282,17 +282,17 @@ func (m *Mesh) Form(ctx context.Context, ids []int32, waiting func(string)) ([]V
 }
 
 // MarkWritten records that the agreed set is on disk, so that later statements have Formed set.
-func (m *Mesh) Wrote() {
+func (m *PeerTransport) MarkWritten() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.formation.Wrote()
+	m.formation.MarkWritten()
 }
 
 // formInterval is the polling interval during quorum formation.
 const formInterval = 50 * time.Millisecond
 
 // poll exchanges statements with the other voters until ctx is done.
-func (m *Mesh) poll(ctx context.Context, f *Formation) {
+func (m *PeerTransport) poll(ctx context.Context, f *Formation) {
 	conns := map[int32]*wire.Conn{}
 	defer func() {
 		for _, c := range conns {
@@ -326,7 +326,7 @@ func (m *Mesh) poll(ctx context.Context, f *Formation) {
 	}
 }
 
-func (m *Mesh) pollOne(ctx context.Context, f *Formation, id int32, conns map[int32]*wire.Conn) error {
+func (m *PeerTransport) pollOne(ctx context.Context, f *Formation, id int32, conns map[int32]*wire.Conn) error {
 	if conns[id] == nil {
 		c, err := m.dial(ctx, m.o.Addresses[id])
 		if err != nil {
@@ -353,11 +353,11 @@ func (m *Mesh) pollOne(ctx context.Context, f *Formation, id int32, conns map[in
 }
 
 // observe passes a peer's statement to the formation in progress, if any. The caller holds mu.
-func (m *Mesh) observe(from Identity, st Statement) {
+func (m *PeerTransport) observe(from Identity, st Statement) {
 	if m.formation == nil {
 		return
 	}
-	m.formation.Heard(from, st)
+	m.formation.Observe(from, st)
 	select {
 	case m.observed <- struct{}{}:
 	default:

@@ -25,7 +25,7 @@ func former(self Voter, ids ...int32) *Formation {
 // deliver passes one Formation's current statement to another.
 func deliver(to, from *Formation) {
 	self := from.self()
-	to.Heard(identityOf(self), from.Statement())
+	to.Observe(identityOf(self), from.Statement())
 }
 
 // A voter agrees only when all others report the same complete voter set.
@@ -124,8 +124,8 @@ func TestFormationIgnoresUnlistedNodes(t *testing.T) {
 	f := formers(1, 2, 3)
 	stranger := former(testVoter(4), 4)
 	deliver(f[1], stranger)
-	f[1].Heard(identityOf(testVoter(2)), Statement{Self: encodeVoters(testVoters(3))})
-	f[1].Heard(identityOf(testVoter(2)), Statement{Self: []byte{1, 2, 3}})
+	f[1].Observe(identityOf(testVoter(2)), Statement{Self: encodeVoters(testVoters(3))})
+	f[1].Observe(identityOf(testVoter(2)), Statement{Self: []byte{1, 2, 3}})
 	if len(f[1].voters) != 0 {
 		t.Errorf("heard: %v", f[1].voters)
 	}
@@ -168,7 +168,7 @@ func TestFormationIgnoresEmptyVoterSet(t *testing.T) {
 	for _, stated := range [][]byte{nil, encodeVoters(nil), {1, 2, 3}} {
 		f := formers(1, 2)[1]
 		two := testVoter(2)
-		f.Heard(identityOf(two), Statement{Voters: stated, Formed: true, Self: encodeVoters([]Voter{two})})
+		f.Observe(identityOf(two), Statement{Voters: stated, Formed: true, Self: encodeVoters([]Voter{two})})
 		if f.rejected != nil || f.agreed() != nil {
 			t.Errorf("stated %x: refused %v, agreed on %q", stated, f.rejected, members(f.agreed()))
 		}

@@ -61,13 +61,13 @@ func TestHostOnAFullDiskEndsRequestsInTime(t *testing.T) {
 	disk := vfs.NewFault(vfs.NewMem())
 	formatHost(t, disk)
 	needed := make(chan struct{}, 100)
-	h := startHost(t, disk, Config{}, func(o *Options) { o.NeedRoom = func() { needed <- struct{}{} } })
+	h := startHost(t, disk, Config{}, func(o *Options) { o.OnDiskFull = func() { needed <- struct{}{} } })
 	disk.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Count: -1})
 	for _, key := range []string{"first", "second"} {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*diskFullRetryInterval)
 		_, err := setConfigWithin(ctx, h, key, "1")
 		cancel()
-		var full *NoRoomError
+		var full *DiskFullError
 		if !errors.As(err, &full) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("%s on a full disk: %v", key, err)
 		}

@@ -64,14 +64,14 @@ type Options struct {
 	// ErrorCode maps errors to protocol error codes.
 	ErrorCode func(error) int16
 	// OnDiskFull, if set, is called on the event loop when the metadata disk fills up. It must not block.
-	NeedRoom func()
+	OnDiskFull func()
 	// Pause sleeps between retries on a full disk and returns false to give up. Host supplies a default; for a Core,
 	// nil makes a full disk fatal.
 	Pause func(time.Duration) bool
 	// Background runs a snapshot write, whose result SnapshotWritten collects. The default starts a goroutine.
-	Beside func(work func())
-	Now    func() time.Time // nil: time.Now
-	Logger *slog.Logger     // nil: slog.Default()
+	Background func(work func())
+	Now        func() time.Time // nil: time.Now
+	Logger     *slog.Logger     // nil: slog.Default()
 }
 
 const (
@@ -256,7 +256,7 @@ func (h *Host) Do(ctx context.Context, fn func(c *controller.Controller, now tim
 // contextError returns ctx's error, wrapped in a DiskFullError if the disk is full.
 func (h *Host) contextError(ctx context.Context) error {
 	if h.core.full.Load() {
-		return &NoRoomError{Dir: h.core.o.Dir, Err: ctx.Err()}
+		return &DiskFullError{Dir: h.core.o.Dir, Err: ctx.Err()}
 	}
 	return ctx.Err()
 }

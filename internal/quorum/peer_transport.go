@@ -22,7 +22,7 @@ import (
 )
 
 // PeerTransportOptions configures a PeerTransport. All fields except Addresses are required.
-type MeshOptions struct {
+type PeerTransportOptions struct {
 	Identity Identity
 	// Addresses holds controller.quorum.voters by node ID. It overrides the voters' advertised endpoints.
 	Addresses map[int32]string
@@ -56,8 +56,8 @@ var errIdentityMismatch = errors.New("voter identity mismatch")
 //
 // Each voter gets one connection with one request in flight, which preserves message order, and a second connection for
 // snapshots. It is safe for concurrent use.
-type Mesh struct {
-	o       MeshOptions
+type PeerTransport struct {
+	o       PeerTransportOptions
 	ctx     context.Context
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -74,29 +74,29 @@ type Mesh struct {
 }
 
 // NewPeerTransport returns a transport with no peers.
-func NewMesh(o MeshOptions) *Mesh {
-	m := &Mesh{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1)}
+func NewPeerTransport(o PeerTransportOptions) *PeerTransport {
+	m := &PeerTransport{o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1)}
 	m.self = Voter{VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID, KRaftVersionFeature: metadata.VersionRange{Min: 0, Max: 1}}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	return m
 }
 
 // SetEndpoints sets this node's advertised controller listeners. Call it before contacting peers.
-func (m *Mesh) SetEndpoints(endpoints []metadata.VoterEndpoint) {
+func (m *PeerTransport) SetEndpoints(endpoints []metadata.VoterEndpoint) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.self.Endpoints = endpoints
 }
 
 // Attach starts delivering raft messages to host, which must use m as its Transport.
-func (m *Mesh) Attach(host *Host) {
+func (m *PeerTransport) Attach(host *Host) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.host, m.formation = host, nil
 }
 
 // Close stops the transport's goroutines and waits for them. Later messages are dropped.
-func (m *Mesh) Close() {
+func (m *PeerTransport) Close() {
 	m.mu.Lock()
 	m.closed = true
 	m.mu.Unlock()
@@ -105,7 +105,7 @@ func (m *Mesh) Close() {
 }
 
 // Send queues messages for a voter.
-func (m *Mesh) Send(to Voter, messages []*pb.Message) {
+func (m *PeerTransport) Send(to Voter, messages []*pb.Message) {
 	var plain, snapshots []*pb.Message
 	for _, message := range messages {
 		if message.GetType() == pb.MsgSnap {
@@ -126,7 +126,7 @@ func (m *Mesh) Send(to Voter, messages []*pb.Message) {
 }
 
 // peerOf returns v's peer, creating it if needed. The caller holds mu.
-func (m *Mesh) peerOf(v Voter) *peer {
+func (m *PeerTransport) peerOf(v Voter) *peer {
 	id := raftIDOf(v)
 	p := m.peers[id]
 	if p == nil {
@@ -142,7 +142,7 @@ func (m *Mesh) peerOf(v Voter) *peer {
 }
 
 // address returns a voter's address, or "" if unknown.
-func (m *Mesh) address(v Voter) string {
+func (m *PeerTransport) address(v Voter) string {
 	if a, ok := m.o.Addresses[v.VoterID]; ok {
 		return a
 	}
@@ -159,7 +159,7 @@ func addressOf(e metadata.VoterEndpoint) string {
 }
 
 // LeaderAddress returns the address of the leader in s, or "" if unknown.
-func (m *Mesh) LeaderAddress(s *Status) string {
+func (m *PeerTransport) LeaderAddress(s *Status) string {
 	v, ok := s.voter(s.LeaderID)
 	if !ok {
 		return ""
@@ -171,7 +171,7 @@ func (m *Mesh) LeaderAddress(s *Status) string {
 
 // Reach verifies that a prospective voter is running at its endpoints with the expected identity. It fails with
 // ErrVoterUnreachable or ErrOtherQuorum. Call it only after Attach.
-func (m *Mesh) Reach(ctx context.Context, v Voter) error {
+func (m *PeerTransport) Reach(ctx context.Context, v Voter) error {
 	m.mu.Lock()
 	addr, host := m.address(v), m.host
 	m.mu.Unlock()
@@ -208,7 +208,7 @@ func checkSameQuorum(ours *Status, stated []byte) error {
 // CheckNoTwin fails if another process responds with this node's ids at this voter's address: one of the two runs on a
 // copy of the other's disk, and together they could vote twice. A copy whose original is down cannot be told from a
 // disk that has moved. It must be called before Attach.
-func (m *Mesh) CheckNoTwin(ctx context.Context, s *Status) error {
+func (m *PeerTransport) CheckNoTwin(ctx context.Context, s *Status) error {
 	voter, ok := s.voter(m.o.Identity.NodeID)
 	if !ok || len(s.Voters) == 1 { // the copy of a single node is a cluster of its own
 		return nil
@@ -226,7 +226,7 @@ func (m *Mesh) CheckNoTwin(ctx context.Context, s *Status) error {
 
 // CheckNoOtherQuorum fails if this node is about to found a quorum alone while a controller at one of the addresses has
 // it as a voter with another directory. A start script causes this by formatting a wiped founder with --standalone.
-func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error {
+func (m *PeerTransport) CheckNoOtherQuorum(ctx context.Context, addresses []string) error {
 	self := m.o.Identity
 	replaced := func(v Voter) bool { return v.VoterID == self.NodeID && v.VoterDirectoryID != self.DirectoryID }
 	for _, addr := range addresses {
@@ -243,7 +243,7 @@ func (m *Mesh) CheckNoOtherQuorum(ctx context.Context, addresses []string) error
 }
 
 // identify sends an empty request to learn the identity of the controller at addr.
-func (m *Mesh) identify(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
+func (m *PeerTransport) identify(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	conn, err := m.dial(limited, addr)
@@ -259,7 +259,7 @@ func (m *Mesh) identify(ctx context.Context, addr string) (*wire.QuorumPeerRespo
 }
 
 // statement returns this node's current Statement. The caller holds mu.
-func (m *Mesh) statement() Statement {
+func (m *PeerTransport) statement() Statement {
 	switch {
 	case m.host != nil:
 		return m.host.core.Statement(m.self)
@@ -275,7 +275,7 @@ func (c *Core) Statement(self Voter) Statement {
 }
 
 // Sender returns the voter that made the statement. ok is false if it is malformed or does not match from.
-func (s Statement) Who(from Identity) (v Voter, ok bool) {
+func (s Statement) Sender(from Identity) (v Voter, ok bool) {
 	one, err := decodeVoters(s.Self)
 	if err != nil || len(one) != 1 || one[0].VoterID != from.NodeID || one[0].VoterDirectoryID != from.DirectoryID {
 		return Voter{}, false
@@ -284,7 +284,7 @@ func (s Statement) Who(from Identity) (v Voter, ok bool) {
 }
 
 // request makes a request with those messages, which may be none.
-func (m *Mesh) request(messages [][]byte) *wire.QuorumPeerRequest {
+func (m *PeerTransport) request(messages [][]byte) *wire.QuorumPeerRequest {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.statement()
@@ -297,7 +297,7 @@ func (m *Mesh) request(messages [][]byte) *wire.QuorumPeerRequest {
 
 // Serve handles a QuorumPeer request. It blocks while the host is busy and while a snapshot downloads, so the response
 // reports whether the transfer succeeded.
-func (m *Mesh) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.QuorumPeerResponse {
+func (m *PeerTransport) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.QuorumPeerResponse {
 	err := m.receive(ctx, req)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -314,7 +314,7 @@ func (m *Mesh) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.Quo
 	return resp
 }
 
-func (m *Mesh) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
+func (m *PeerTransport) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
 	from := Identity{ClusterID: req.ClusterID, NodeID: req.NodeID, DirectoryID: req.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID {
 		return ErrInconsistentClusterID
@@ -341,7 +341,7 @@ func (m *Mesh) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
 		m.o.Logger.Warn("rejected raft messages from peer", "cause", err)
 		return err
 	}
-	if one, ok := (Statement{Self: req.Self}).Who(from); ok {
+	if one, ok := (Statement{Self: req.Self}).Sender(from); ok {
 		if err := host.addPeer(ctx, one); err != nil {
 			return err
 		}
@@ -359,7 +359,7 @@ func (m *Mesh) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
 
 // peer holds the send queues for one voter.
 type peer struct {
-	transport *Mesh
+	transport *PeerTransport
 	voter     Voter // mesh.mu guards it
 	messages  *sendQueue
 	snapshots *sendQueue
@@ -547,14 +547,14 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	return m.check(voter, peer)
 }
 
-func (m *Mesh) dial(ctx context.Context, addr string) (*wire.Conn, error) {
+func (m *PeerTransport) dial(ctx context.Context, addr string) (*wire.Conn, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))})
 }
 
 // check verifies that resp is from the expected voter and has no error.
-func (m *Mesh) check(voter Voter, resp *wire.QuorumPeerResponse) error {
+func (m *PeerTransport) check(voter Voter, resp *wire.QuorumPeerResponse) error {
 	got := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	want := Identity{ClusterID: m.o.Identity.ClusterID, NodeID: voter.VoterID, DirectoryID: voter.VoterDirectoryID}
 	switch {

@@ -26,7 +26,7 @@ func TestExitingLeaderIsProbedUntilConnectionRefused(t *testing.T) {
 		tc.network.setCut(id, true)
 		answers := []error{syscall.ECONNRESET, syscall.ECONNRESET, syscall.ECONNREFUSED}
 		dials := 0
-		m := NewMesh(MeshOptions{
+		m := NewPeerTransport(PeerTransportOptions{
 			Identity: identityOf(testVoter(id%3 + 1)), Addresses: map[int32]string{id: "leader:1"}, Timeout: follower.core.o.Config.ElectionTimeout,
 			Dialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				dials++
@@ -71,7 +71,7 @@ func TestCheckSameQuorum(t *testing.T) {
 
 func TestUnreachableVoterWarnsOnlyAfterStartupGrace(t *testing.T) {
 	var logs strings.Builder
-	m := NewMesh(MeshOptions{Logger: slog.New(slog.NewTextHandler(&logs, nil))})
+	m := NewPeerTransport(PeerTransportOptions{Logger: slog.New(slog.NewTextHandler(&logs, nil))})
 	defer m.Close()
 	start := time.Now()
 	q := &sendQueue{peer: &peer{transport: m}, graceEnd: start.Add(peerStartupGrace)}

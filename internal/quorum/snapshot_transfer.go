@@ -83,7 +83,7 @@ func (d *Download) Complete(message *pb.Message) {
 }
 
 // fetchSnapshot downloads a MsgSnap's file from its sender and appends it to the message.
-func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, message *pb.Message) error {
+func (m *PeerTransport) fetchSnapshot(ctx context.Context, from Identity, st Statement, message *pb.Message) error {
 	key := RaftID(from.NodeID, from.DirectoryID)
 	m.mu.Lock()
 	before := m.downloads[key]
@@ -93,7 +93,7 @@ func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, m
 		return err
 	}
 	// Use the endpoints in the statement: a joining controller has no voter set yet.
-	leader, ok := st.Who(from)
+	leader, ok := st.Sender(from)
 	if !ok {
 		return fmt.Errorf("%w: the leader's endpoints are missing", ErrInvalidRequest)
 	}
@@ -111,7 +111,7 @@ func (m *Mesh) fetchSnapshot(ctx context.Context, from Identity, st Statement, m
 	return nil
 }
 
-func (m *Mesh) fetchChunks(ctx context.Context, addr string, epoch int32, d *Download) error {
+func (m *PeerTransport) fetchChunks(ctx context.Context, addr string, epoch int32, d *Download) error {
 	conn, err := m.dial(ctx, addr)
 	if err != nil {
 		return err
@@ -132,7 +132,7 @@ func (m *Mesh) fetchChunks(ctx context.Context, addr string, epoch int32, d *Dow
 	}
 }
 
-func (m *Mesh) fetchChunk(ctx context.Context, conn *wire.Conn, epoch int32, d *Download) (whole bool, err error) {
+func (m *PeerTransport) fetchChunk(ctx context.Context, conn *wire.Conn, epoch int32, d *Download) (whole bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	resp, err := conn.Request(limited, d.Request(m.o.Identity, epoch))

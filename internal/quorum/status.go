@@ -41,9 +41,9 @@ func (s *Status) voter(nodeID int32) (Voter, bool) {
 func (s *Status) checkEpoch(epoch int32) error {
 	switch {
 	case epoch < s.LeaderEpoch:
-		return &FencedLeaderEpochError{Asked: epoch, Current: s.LeaderEpoch}
+		return &FencedLeaderEpochError{Requested: epoch, Current: s.LeaderEpoch}
 	case epoch > s.LeaderEpoch:
-		return &UnknownLeaderEpochError{Asked: epoch, Current: s.LeaderEpoch}
+		return &UnknownLeaderEpochError{Requested: epoch, Current: s.LeaderEpoch}
 	case !s.Leading:
 		return ErrNotLeaderOrFollower
 	case s.closing:

@@ -149,13 +149,13 @@ func (h *Host) addPeer(ctx context.Context, v Voter) error {
 		return nil
 	}
 	return h.postWithin(ctx, func() error {
-		h.core.Meet(v)
+		h.core.AddPeer(v)
 		return nil
 	})
 }
 
 // AddPeer records the endpoints of a peer outside the known voter set, so that raft responses can reach it.
-func (c *Core) Meet(v Voter) {
+func (c *Core) AddPeer(v Voter) {
 	if c.board.get().votes(v) {
 		return
 	}

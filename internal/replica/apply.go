@@ -501,7 +501,7 @@ func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
 
 func (m *Manager) sendISR(p *Partition, change core.AlterPartition) {
 	if m.o.AlterPartition == nil {
-		p.alterPartitionDone(change, core.AlterRefused, core.LeaderAndISR{})
+		p.alterPartitionDone(change, core.AlterRejected, core.LeaderAndISR{})
 		return
 	}
 	m.o.AlterPartition(p.topicID, change, func(outcome core.AlterOutcome, returned core.LeaderAndISR) {

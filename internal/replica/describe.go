@@ -19,8 +19,8 @@ type LogDirDescription struct {
 	Total, Usable int64
 	// DiskSpace is the volume's free-space status, or nil if unknown or not monitored. Growing lists its
 	// fastest-growing topics.
-	Room    *diskspace.Status
-	Growing []log.TopicGrowth
+	DiskSpace *diskspace.Status
+	Growing   []log.TopicGrowth
 	// Cordoned reports whether the directory is closed to new replicas (KIP-1066).
 	Cordoned bool
 	Replicas []ReplicaDescription
@@ -55,7 +55,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 			}
 		}
 		if at := slices.IndexFunc(statuses, func(r diskspace.Status) bool { return r.Path == path }); at >= 0 {
-			d.Room, d.Growing = &statuses[at], m.o.Dirs.Growing(path, growingShown)
+			d.DiskSpace, d.Growing = &statuses[at], m.o.Dirs.Growing(path, growingShown)
 		}
 		out = append(out, d)
 	}

@@ -41,7 +41,7 @@ type Counts struct {
 	UncleanElections int64
 	// TruncatedUncommitted and TruncatedCommitted count the divergent offsets that local followers truncated above and
 	// below the high watermark, respectively.
-	CutUncommitted, CutCommitted int64
+	TruncatedUncommitted, TruncatedCommitted int64
 	// LogEvents counts truncations, moves of log start, recoveries and other events of logs.
 	LogEvents map[log.EventKind]int64
 }
@@ -51,7 +51,7 @@ func (e *Events) Counts() Counts {
 	c := Counts{RoleChanges: map[core.RoleKind]int64{}, LogEvents: map[log.EventKind]int64{},
 		ISRShrinks: e.shrinks.Load(), ISRExpands: e.expands.Load(), ProduceTimeouts: e.timedOut.Load(),
 		EpochsFenced: e.fenced.Load(), EpochsUnknown: e.unknown.Load(), UncleanElections: e.unclean.Load(),
-		CutUncommitted: e.truncated[0].Load(), CutCommitted: e.truncated[1].Load()}
+		TruncatedUncommitted: e.truncated[0].Load(), TruncatedCommitted: e.truncated[1].Load()}
 	for k := range e.roles {
 		c.RoleChanges[core.RoleKind(k)] = e.roles[k].Load()
 	}
@@ -226,16 +226,16 @@ func (m *Manager) recordISRChange(p *Partition, was, is *core.Role) {
 // perform. Tests use it to measure coverage.
 type FollowEvent struct {
 	Partition *Partition
-	Answer    core.FollowAnswer
+	Response  core.FollowResponse
 	Step      core.FollowStep
 	Err       error
 	// Leader is the leader's diverging epoch. Truncation is nil unless the follower truncates.
-	Leader core.OffsetAndEpoch
-	Cut    *core.Truncation
+	Leader     core.OffsetAndEpoch
+	Truncation *core.Truncation
 }
 
 func (m *Manager) notifyFollow(e FollowEvent) {
-	if m.o.Follow != nil {
-		m.o.Follow(e)
+	if m.o.OnFollow != nil {
+		m.o.OnFollow(e)
 	}
 }

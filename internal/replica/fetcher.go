@@ -393,7 +393,7 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, qs []Follo
 		if t.step == core.FollowRange {
 			t.step, t.err = f.outOfRange(ctx, leader, *t.q, t.p)
 		}
-		f.m.notifyFollow(FollowEvent{Partition: t.p, Answer: t.a.FollowAnswer, Step: t.step, Err: t.err})
+		f.m.notifyFollow(FollowEvent{Partition: t.p, Response: t.a.FollowResponse, Step: t.step, Err: t.err})
 		f.updateState(t.fetchTarget, t.step, t.err)
 		if t.step == core.FollowAppend {
 			f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
@@ -487,7 +487,7 @@ func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (core.FollowStep, error) {
 	latest, earliest, err := fetchRange(ctx, leader, q)
 	if err != nil {
-		step := core.Follow(q.FollowPosition, q.FollowPosition, core.FollowAnswer{Err: err})
+		step := core.Follow(q.FollowPosition, q.FollowPosition, core.FollowResponse{Err: err})
 		if step == core.FollowRange || step == core.FollowAppend {
 			step = core.FollowBackoff
 		}
@@ -534,7 +534,7 @@ func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowSt
 	if mutantTwoFetchers {
 		now.FollowPosition = q.FollowPosition
 	}
-	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowAnswer); step {
+	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
 	case core.FollowAppend:
 		return p.appendFollowed(q, a)
 	case core.FollowTruncate:
@@ -679,7 +679,7 @@ func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoc
 		pos, epochs := positionsOf(v), v.Epochs
 		v.Release()
 		truncation := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
-		p.m.notifyFollow(FollowEvent{Partition: p, Answer: core.FollowAnswer{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Cut: &truncation})
+		p.m.notifyFollow(FollowEvent{Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging, Truncation: &truncation})
 		p.logTruncation(q, pos, truncation.To, diverging)
 		return p.log().TruncateTo(truncation.To, "the leader's history differs")
 	})

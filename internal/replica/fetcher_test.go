@@ -75,7 +75,7 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	var out []Followed
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
@@ -435,7 +435,7 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 		p.line.tamper = func(_ FollowQuery, a *Followed) {
 			if rejected < 10_000 { // bounds a busy loop
 				rejected++
-				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowAnswer: core.FollowAnswer{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
+				*a = Followed{TopicID: a.TopicID, Partition: a.Partition, FollowResponse: core.FollowResponse{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1}
 			}
 		}
 		p.line.mu.Unlock()

@@ -504,7 +504,7 @@ func TestPartitionedLeader(t *testing.T) {
 		<-waiting.Done()
 		settle(time.Second)
 		p.same(t)
-		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.CutUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
+		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" || counts.TruncatedUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
 			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.truncations(), counts)
 		}
 	})

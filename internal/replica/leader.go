@@ -35,7 +35,7 @@ type FollowQuery struct {
 type Followed struct {
 	TopicID   kafka.UUID
 	Partition int32
-	core.FollowAnswer
+	core.FollowResponse
 	DivergingEpoch core.OffsetAndEpoch // with Diverging
 	HighWatermark  int64               // the leader's, -1 unknown
 	LogStart       int64               // the leader's, -1 unknown

@@ -36,7 +36,7 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
-		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowAnswer: core.FollowAnswer{Err: f.Err, Diverging: f.HasDiverging},
+		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition, FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)

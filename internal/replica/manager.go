@@ -57,7 +57,7 @@ type Options struct {
 	// Leader returns an endpoint for fetching from a broker. If nil, followers do not fetch.
 	Leader func(id int32) Leader
 	// OnFollow, if set, is called when a follower processes a fetch response. Partition locks may be held.
-	Follow func(FollowEvent)
+	OnFollow func(FollowEvent)
 	// Fetchers returns the number of fetchers per leader (num.replica.fetchers, at least 1). If nil, there is one.
 	Fetchers func(img *metadata.Image) int
 	// FetchBackoff is a follower's maximum delay after a retriable error (replica.fetch.backoff.ms, 1 s).

@@ -301,7 +301,7 @@ func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, er
 		return core.FollowBackoff, err
 	}
 	a := &responses[0]
-	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowAnswer); step {
+	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowResponse); step {
 	case core.FollowAppend:
 		return mv.appendFetched(future, q, a)
 	case core.FollowTruncate:

@@ -52,7 +52,7 @@ type ProduceResult struct {
 	LogStartOffset int64
 	Err            error
 	// Rejected reports that Err came from AdmitTransaction and no append was attempted.
-	Refused bool
+	Rejected bool
 }
 
 // DelayedProduce is a Produce whose appends are done but whose acknowledgements may be pending.
@@ -149,7 +149,7 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 		return nil, info
 	}
 	if out.Err = in.rejected; out.Err != nil {
-		out.Refused = true
+		out.Rejected = true
 		return p, info
 	}
 	o.Guard = in.guard

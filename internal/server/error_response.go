@@ -17,7 +17,7 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	if errors.As(err, &fault) {
 		message = textOrNil(fault.Message)
 	}
-	var full *quorum.NoRoomError
+	var full *quorum.DiskFullError
 	if errors.As(err, &full) {
 		message = textOrNil(full.Error())
 	}

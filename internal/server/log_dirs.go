@@ -97,7 +97,7 @@ func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterRepli
 
 // newLogDirRoom is nil when there is nothing to tell.
 func newLogDirRoom(dir replica.LogDirDescription) *wire.DiskSpace {
-	r := dir.Room
+	r := dir.DiskSpace
 	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
 		return nil
 	}

@@ -192,7 +192,7 @@ func (a *brokerAPI) produceResponse(r *network.Request, req *kmsg.ProduceRequest
 				describeProduceError(&p, err)
 				p.ErrorCode = storageErrorBefore(4, req.Version, p.ErrorCode)
 				p.ErrorCode = transactionErrorBefore(req.Version, p.ErrorCode)
-				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Refused) {
+				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Rejected) {
 					p.LogStartOffset = a.logStartForError(p.ErrorCode, slot)
 				}
 				var elsewhere *core.NotLeaderOrFollowerError

@@ -25,7 +25,7 @@ func (c *cluster) wipe(i int) {
 	c.awaitReady(n)
 }
 
-// runbook returns the commands of the first code block below a heading of docs/operating.md, with words put in the place of others.
+// runbook returns the commands of the first code block below a heading of docs/how-to/deploy.md, with words put in the place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "how-to", "deploy.md"))
@@ -36,7 +36,7 @@ func runbook(t *testing.T, heading string, words map[string]string) (commands []
 	_, below, _ = strings.Cut(below, "```sh\n")
 	block, _, found := strings.Cut(below, "```")
 	if !ok || !found {
-		t.Fatalf("docs/operating.md has no commands below %q", heading)
+		t.Fatalf("docs/how-to/deploy.md has no commands below %q", heading)
 	}
 	for line := range strings.Lines(block) {
 		line, _, _ = strings.Cut(line, "#")

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// TestKAFKA19902 is docs/why-did-my-consumer-jump.md: the Java consumer and ours, each with a rebalance listener that
+// TestKAFKA19902 is docs/tutorial/why-did-my-consumer-jump.md: the Java consumer and ours, each with a rebalance listener that
 // commits epochs and with one that does not, are restarted after leader changes, after retention, and after a truncation.
 func TestKAFKA19902(t *testing.T) {
 	s := incident(t, 3, 1)

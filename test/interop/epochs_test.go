@@ -100,7 +100,7 @@ func (h epochProbe) write(ctx context.Context, second *reference.Node) error {
 		return err
 	}
 	// Kafka searches only the first segment that has a time late enough, and finds nothing if those records are below the
-	// log start (docs/differences.md). That ends when its retention has removed such segments.
+	// log start (docs/reference/differences.md). That ends when its retention has removed such segments.
 	err = eventually(ctx, func() error {
 		first, err := h.admin.ListOffsetsAfterMilli(ctx, 1, historyTopic)
 		return errors.Join(err, unless(first[historyTopic][1].Offset == 77, first))

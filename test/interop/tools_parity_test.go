@@ -371,7 +371,7 @@ var healthy = []toolStep{
 
 // throttled moves real data, under a throttle that keeps the move from ending until it is raised.
 var throttled = []toolStep{
-	// With the cluster's min.insync.replicas of 2 Kafka would keep the removed replica eligible (docs/differences.md).
+	// With the cluster's min.insync.replicas of 2 Kafka would keep the removed replica eligible (docs/reference/differences.md).
 	{name: "heavy-create", tool: "TopicCommand", args: "--bootstrap-server BOOTSTRAP --create --topic heavy --replica-assignment 1 --config min.insync.replicas=1"},
 	{name: "heavy-fill", tool: "ProducerPerformance", args: "--bootstrap-server BOOTSTRAP --topic heavy --num-records 300 --record-size 100000 --throughput -1 --command-property acks=1",
 		ignore: only(`Exception`)},

@@ -126,7 +126,7 @@ type Status struct {
 	TimeLeft    time.Duration
 	HasTimeLeft bool
 	// Rejected counts rejected writes and Throttled sums throttle time, both since startup.
-	Refused   int64
+	Rejected  int64
 	Throttled time.Duration
 }
 
@@ -135,7 +135,7 @@ func (r *Monitor) Describe() (Status, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d := Status{Path: r.path, Level: r.policy.level, Total: r.total, Usable: max(0, r.free()), Limits: r.policy.limits,
-		Refused: r.rejected.Load(), Throttled: time.Duration(r.throttle.Load())}
+		Rejected: r.rejected.Load(), Throttled: time.Duration(r.throttle.Load())}
 	d.BytesPerSecond, d.HasRate = r.policy.fillRate()
 	d.TimeLeft, d.HasTimeLeft = r.policy.timeLeft()
 	return d, r.known

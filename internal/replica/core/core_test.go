@@ -669,7 +669,7 @@ func TestAlterPartitionReactions(t *testing.T) {
 		}
 		// After a metadata update, a late response is ignored.
 		s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: 4, PartitionEpoch: 9, Replicas: all, ISR: all}, 10, t0)
-		if got := s.AlterPartitionDone(sent, AlterRefused, LeaderAndISR{}); got != AlterIgnored || s.Role().PartitionEpoch != 9 {
+		if got := s.AlterPartitionDone(sent, AlterRejected, LeaderAndISR{}); got != AlterIgnored || s.Role().PartitionEpoch != 9 {
 			t.Errorf("a late answer was taken: %d", got)
 		}
 	}

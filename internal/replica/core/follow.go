@@ -31,7 +31,7 @@ type FollowPosition struct {
 }
 
 // FollowResponse is the status of one partition in a Fetch response.
-type FollowAnswer struct {
+type FollowResponse struct {
 	Err       error // nil, an error of this package, or one that ErrCorrupt matches
 	Diverging bool
 }
@@ -40,7 +40,7 @@ type FollowAnswer struct {
 var ErrCorrupt = errors.New("corrupt records")
 
 // Follow returns the action for a fetch response, given the requested and current positions.
-func Follow(requested, now FollowPosition, a FollowAnswer) FollowStep {
+func Follow(requested, now FollowPosition, a FollowResponse) FollowStep {
 	if requested.FetchOffset != now.FetchOffset || requested.CurrentLeaderEpoch != now.CurrentLeaderEpoch {
 		// This includes FENCED_LEADER_EPOCH for an older epoch: the next fetch uses the new one.
 		return FollowIgnore

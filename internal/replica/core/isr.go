@@ -33,7 +33,7 @@ const (
 	// AlterAccepted: the response carries the new state.
 	AlterAccepted AlterOutcome = iota
 	// AlterRejected: the change was definitely not applied, so the leader reverts to the committed ISR.
-	AlterRefused
+	AlterRejected
 	// AlterSuperseded: the leader's state is stale, so it waits for a metadata update.
 	AlterSuperseded
 	// AlterRetriable: resend the same change after AlterPartitionRetry.
@@ -50,7 +50,7 @@ func AlterOutcomeOf(code int16) AlterOutcome {
 	case 0:
 		return AlterAccepted
 	case 55, 107: // OPERATION_NOT_ATTEMPTED, INELIGIBLE_REPLICA
-		return AlterRefused
+		return AlterRejected
 	case 3, 42, 74, 95, 100, 108: // UNKNOWN_TOPIC_OR_PARTITION, INVALID_REQUEST, FENCED_LEADER_EPOCH,
 		// INVALID_UPDATE_VERSION, UNKNOWN_TOPIC_ID, NEW_LEADER_ELECTED
 		return AlterSuperseded
@@ -176,10 +176,10 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 		return AlterIgnored
 	}
 	if p := s.follower(sent.Joining); p != nil {
-		p.joinRejected = outcome == AlterRefused
+		p.joinRejected = outcome == AlterRejected
 	}
 	switch outcome {
-	case AlterRefused:
+	case AlterRejected:
 		s.pending = nil
 		return AlterDropped
 	case AlterSuperseded:

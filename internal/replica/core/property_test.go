@@ -147,7 +147,7 @@ func TestHighWatermarkAndISRMatchModel(t *testing.T) {
 						m.isr[member.ID] = true
 					}
 					adopt(t, s, sent)
-				} else if s.AlterPartitionDone(sent, AlterRefused, LeaderAndISR{}) != AlterDropped {
+				} else if s.AlterPartitionDone(sent, AlterRejected, LeaderAndISR{}) != AlterDropped {
 					t.Fatal("refusal not taken")
 				}
 				m.joining, m.leaving = -1, false

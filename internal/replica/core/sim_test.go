@@ -206,7 +206,7 @@ func (c *cluster) arrive(i int) {
 	if !leader.up {
 		return
 	}
-	response, decision, sent, hw := FollowAnswer{}, FetchDecision{}, []simRecord(nil), leader.hw
+	response, decision, sent, hw := FollowResponse{}, FetchDecision{}, []simRecord(nil), leader.hw
 	role := leader.state.Role()
 	q := FetchQuery{ReplicaID: f.from, CurrentLeaderEpoch: f.requested.CurrentLeaderEpoch, FetchOffset: f.requested.FetchOffset, LastFetchedEpoch: f.requested.LastFetchedEpoch}
 	response.Err = role.CheckFetchRole(q)

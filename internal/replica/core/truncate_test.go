@@ -203,22 +203,22 @@ func TestE064_follower_step_by_response(t *testing.T) {
 	t.Parallel()
 	now := FollowPosition{FetchOffset: 100, CurrentLeaderEpoch: 5, LastFetchedEpoch: 4}
 	for _, c := range []struct {
-		response FollowAnswer
+		response FollowResponse
 		want     FollowStep
 	}{
-		{FollowAnswer{}, FollowAppend}, {FollowAnswer{Diverging: true}, FollowTruncate},
-		{FollowAnswer{Err: &OffsetOutOfRangeError{}}, FollowRange}, {FollowAnswer{Err: ErrOffsetMovedToTieredStorage}, FollowTiered},
-		{FollowAnswer{Err: &FencedLeaderEpochError{}}, FollowStop}, {FollowAnswer{Err: &UnknownLeaderEpochError{}}, FollowBackoff},
-		{FollowAnswer{Err: &NotLeaderOrFollowerError{}}, FollowBackoff}, {FollowAnswer{Err: ErrUnknownTopicOrPartition}, FollowBackoff},
-		{FollowAnswer{Err: ErrUnknownTopicID}, FollowBackoff}, {FollowAnswer{Err: &InconsistentTopicIDError{}}, FollowBackoff},
-		{FollowAnswer{Err: fmt.Errorf("crc: %w", ErrCorrupt)}, FollowBackoff}, {FollowAnswer{Err: errors.New("disk")}, FollowFail},
+		{FollowResponse{}, FollowAppend}, {FollowResponse{Diverging: true}, FollowTruncate},
+		{FollowResponse{Err: &OffsetOutOfRangeError{}}, FollowRange}, {FollowResponse{Err: ErrOffsetMovedToTieredStorage}, FollowTiered},
+		{FollowResponse{Err: &FencedLeaderEpochError{}}, FollowStop}, {FollowResponse{Err: &UnknownLeaderEpochError{}}, FollowBackoff},
+		{FollowResponse{Err: &NotLeaderOrFollowerError{}}, FollowBackoff}, {FollowResponse{Err: ErrUnknownTopicOrPartition}, FollowBackoff},
+		{FollowResponse{Err: ErrUnknownTopicID}, FollowBackoff}, {FollowResponse{Err: &InconsistentTopicIDError{}}, FollowBackoff},
+		{FollowResponse{Err: fmt.Errorf("crc: %w", ErrCorrupt)}, FollowBackoff}, {FollowResponse{Err: errors.New("disk")}, FollowFail},
 	} {
 		if got := Follow(now, now, c.response); got != c.want {
 			t.Errorf("%+v: %d, want %d", c.response, got, c.want)
 		}
 	}
 	for _, requested := range []FollowPosition{{99, 5, 4}, {100, 4, 4}} {
-		if got := Follow(requested, now, FollowAnswer{Err: &FencedLeaderEpochError{}}); got != FollowIgnore {
+		if got := Follow(requested, now, FollowResponse{Err: &FencedLeaderEpochError{}}); got != FollowIgnore {
 			t.Errorf("answer to %+v: %d", requested, got)
 		}
 	}

@@ -63,26 +63,26 @@ func (c *coverage) hit(row string) {
 
 // followed counts a follower event.
 func (c *coverage) followed(e replica.FollowEvent) {
-	if e.Cut != nil {
+	if e.Truncation != nil {
 		switch {
 		case e.Leader.Offset == core.NoOffset:
 			c.hit("cut: no end offset, to the high watermark")
 		case e.Leader.Epoch == core.NoEpoch:
 			c.hit("cut: no epoch, to the leader's end")
-		case e.Cut.Epoch == core.NoEpoch:
+		case e.Truncation.Epoch == core.NoEpoch:
 			c.hit("cut: the leader's epoch is beyond ours, to its end")
-		case e.Cut.Finished:
+		case e.Truncation.Finished:
 			c.hit("cut: the leader's epoch is ours, least of both ends")
 		default:
 			c.hit("cut: the leader's epoch is not ours, asked again")
 		}
-		if e.Cut.To == e.Partition.Positions().End {
+		if e.Truncation.To == e.Partition.Positions().End {
 			c.hit("cut: nothing but an empty reign")
 		}
 		return
 	}
-	switch err := e.Answer.Err; {
-	case e.Answer.Diverging && e.Step != core.FollowIgnore:
+	switch err := e.Response.Err; {
+	case e.Response.Diverging && e.Step != core.FollowIgnore:
 		c.hit("follow: diverging epoch, cut")
 	case errors.Is(err, core.ErrFencedLeaderEpoch) && e.Step == core.FollowIgnore:
 		c.hit("follow: fenced epoch (74), answer to an older epoch")

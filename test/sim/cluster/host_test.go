@@ -265,9 +265,9 @@ func (h *host) node() *node.Node {
 func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
-	if e.Cut == nil && !e.Answer.Diverging && e.Step == core.FollowAppend {
+	if e.Truncation == nil && !e.Response.Diverging && e.Step == core.FollowAppend {
 		delete(l.circles, e.Partition)
-	} else if e.Cut != nil {
+	} else if e.Truncation != nil {
 		if l.circles == nil {
 			l.circles = map[*replica.Partition]int{}
 		}

@@ -255,7 +255,7 @@ func (s *server) pollVoters(incarnation int) {
 				return
 			}
 			if peer.formation != nil {
-				peer.formation.Heard(from, st)
+				peer.formation.Observe(from, st)
 			}
 			said, who := quorum.Statement{}, peer.identity()
 			switch {
@@ -266,7 +266,7 @@ func (s *server) pollVoters(incarnation int) {
 			default:
 				return
 			}
-			answer(func() { s.formation.Heard(who, said) })
+			answer(func() { s.formation.Observe(who, said) })
 		}, func(answer any, ok bool) {
 			if ok && s.alive(incarnation) && s.formation != nil {
 				answer.(func())()
@@ -294,7 +294,7 @@ func (s *server) decide() {
 		err = quorum.Format(quorum.FormatOptions{
 			FS: s.disk, Dir: metaDir, Identity: s.identity(), Voters: voters, Bootstrap: metadata.BootstrapRecords(s.w.level), Now: s.clock,
 		})
-		s.formation.Wrote()
+		s.formation.MarkWritten()
 	}
 	if err == nil {
 		err = quorum.Formed(s.disk, metaDir)
@@ -317,7 +317,7 @@ func (s *server) open() error {
 			BytesBetween: 15_000, MaxInterval: 2 * time.Minute, RetentionBytes: 60_000, DeleteDelay: 5 * time.Second,
 		}},
 		Endpoints: s.voter().Endpoints, Transport: transport{s}, ErrorCode: codes, Now: s.clock, Logger: quiet,
-		Beside: func(work func()) { s.beside(incarnation, work) },
+		Background: func(work func()) { s.beside(incarnation, work) },
 	})
 	if err != nil {
 		return err
@@ -558,7 +558,7 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 		}
 		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() {
 			if peer.formation != nil && s.alive(incarnation) && s.core != nil {
-				peer.formation.Heard(from, s.core.Statement(self)) // every request carries the sender's statement
+				peer.formation.Observe(from, s.core.Statement(self)) // every request carries the sender's statement
 				peer.decide()
 			}
 			peer.take(from, self, raw, nil)
@@ -593,7 +593,7 @@ func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done 
 	}
 	receive := func() {
 		s.post(func() error {
-			s.core.Meet(self)
+			s.core.AddPeer(self)
 			err := s.core.Receive(from, []*pb.Message{m})
 			done(err == nil)
 			return err
