@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// runScript runs a script from testdata: each line of input is a step, the output is what the shard
-// wrote (|) and the responses (<-), with the virtual time in milliseconds.
+// runScript runs a script from testdata: each line of input is a step, and the output shows the records
+// written (|) and the responses (<-), with the virtual time in milliseconds.
 //
 //	config max=N delay=MS retention=MS check=MS
 //	at MS                                   advance virtual time
