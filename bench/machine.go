@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/test/reference"
 )
 
-// machine is where and with what a report was made.
+// machine describes the hardware and software versions of a report.
 type machine struct {
 	CPU    string `json:"cpu"`
 	Cores  int    `json:"cores"`
@@ -58,7 +58,7 @@ func firstLine(cmd *exec.Cmd) string {
 	return line
 }
 
-// procField is the value of the first line "name : value" of a file.
+// procField returns the value of the first line "name : value" of a file.
 func procField(file, name string) string {
 	f, err := os.Open(file)
 	if err != nil {

@@ -64,7 +64,7 @@ type application struct {
 	starts, killed int
 }
 
-// applications are a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka speak one
+// applications returns a word count on Kafka Streams, and two copiers on each of three clients. Those of librdkafka speak one
 // group protocol each, so that their group is converted whenever one of them is lost.
 func applications(t *testing.T, dir, bootstrap string) []*application {
 	interop := filepath.Join("..", "interop")
@@ -121,7 +121,7 @@ func (a *application) kill() {
 	}
 }
 
-// pause lets time pass, and says whether ctx has outlived it.
+// pause sleeps for d and reports whether ctx is still live.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():

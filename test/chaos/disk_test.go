@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/bench/probe"
 )
 
-// smallDisk mounts a file system of so many MiB on a new directory.
+// smallDisk mounts a file system of mib MiB on a new directory.
 func smallDisk(t *testing.T, mib int) string {
 	t.Helper()
 	dir := filepath.Join(folder(t), "disk")
@@ -37,14 +37,14 @@ func smallDisk(t *testing.T, mib int) string {
 	return dir
 }
 
-// keepDisk copies what a failed test left before the mount goes.
+// keepDisk saves a failed test's files before the unmount.
 func keepDisk(dir string) {
 	if err := os.CopyFS(dir+"-kept", os.DirFS(dir)); err != nil {
 		fmt.Println("disk not kept:", err)
 	}
 }
 
-// fill takes all that is left of the file system under dir, and returns the file that holds it.
+// fill creates a file that uses all free space under dir and returns its path.
 func fill(t *testing.T, dir string) string {
 	t.Helper()
 	name := filepath.Join(dir, "filler")
@@ -64,11 +64,11 @@ func fill(t *testing.T, dir string) string {
 
 // filler writes records with one connection and remembers what was acknowledged.
 type filler struct {
-	t      *testing.T
-	n      *node
-	ledger *ledger
-	conn   *probe.Conn
-	next   int
+	t       *testing.T
+	n       *node
+	history *history
+	conn    *probe.Conn
+	next    int
 }
 
 func (f *filler) write(topic string, partition int32, size int) error {
@@ -83,13 +83,13 @@ func (f *filler) write(topic string, partition int32, size int) error {
 	key := fmt.Sprintf("full-%06d", f.next)
 	f.next++
 	offset, err := f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
-	// A topic is there a moment after its creation was answered, as in Kafka.
+	// As in Kafka, a topic becomes usable shortly after the CreateTopics response.
 	for deadline := time.Now().Add(2 * time.Second); errors.Is(err, kerr.UnknownTopicOrPartition) && time.Now().Before(deadline); {
 		time.Sleep(5 * time.Millisecond)
 		offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
 	}
 	if err == nil {
-		f.ledger.acknowledged(acked{topicPartition{topic, partition}, offset, key})
+		f.history.acknowledged(acked{topicPartition{topic, partition}, offset, key})
 	}
 	return err
 }
@@ -105,7 +105,7 @@ func (f *filler) untilFull(topic string, size, most int) error {
 	return nil
 }
 
-// untilWritable writes until a write succeeds: a disk that has space again is noticed by itself.
+// untilWritable produces until a write succeeds.
 func (f *filler) untilWritable(when, topic string) {
 	f.t.Helper()
 	var err error
@@ -118,10 +118,9 @@ func (f *filler) untilWritable(when, topic string) {
 	f.t.Fatalf("%s: writes did not come back: %v\n%s", when, err, f.n.log())
 }
 
-// TestFullDisk: when the disk is full a write gets KAFKA_STORAGE_ERROR, the process lives, reads go on, space made
-// free brings writes back without a restart, and after one every offset is there and every acknowledged record
-// once; also when the process is killed while the disk is full, and when it starts on a full one. No reserve is kept, so
-// that it is the disk that refuses.
+// TestFullDisk: on a full disk, writes fail with KAFKA_STORAGE_ERROR while reads continue, and resume once space is
+// freed. No acknowledged record is lost or duplicated, even if the node is killed or started on the full disk. The
+// reserve is disabled so that writes hit ENOSPC.
 func TestFullDisk(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "replica.high.watermark.checkpoint.interval.ms=300", "log.flush.offset.checkpoint.interval.ms=400", "log.initial.task.delay.ms=1", "offsets.topic.num.partitions=2",
@@ -130,10 +129,10 @@ func TestFullDisk(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 2, 1, "logs", "ballast")
-	ledger := newLedger()
-	judge := newJudge(t, n, ledger, "logs")
-	f := &filler{t: t, n: n, ledger: ledger}
-	other := &filler{t: t, n: n, ledger: newLedger()}
+	history := newHistory()
+	checker := newChecker(t, n, history, "logs")
+	f := &filler{t: t, n: n, history: history}
+	other := &filler{t: t, n: n, history: newHistory()}
 	for i := range 128 {
 		if err := other.write("ballast", int32(i%2), 100<<10); err != nil {
 			t.Fatal(err)
@@ -153,7 +152,7 @@ func TestFullDisk(t *testing.T) {
 	full(f.untilFull("logs", 48<<10, 3000))
 	time.Sleep(time.Second) // checkpoints come due on the full disk
 	n.mustRun()
-	judge.judge("on a full disk", true)
+	checker.check("on a full disk", true)
 
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)
 	defer cancel()
@@ -162,7 +161,7 @@ func TestFullDisk(t *testing.T) {
 		t.Fatalf("deleting a topic on a full disk: %v\n%s", err, n.log())
 	}
 	f.untilWritable("after a topic was deleted", "logs")
-	judge.judge("after a topic was deleted", true)
+	checker.check("after a topic was deleted", true)
 
 	name := fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
@@ -173,7 +172,7 @@ func TestFullDisk(t *testing.T) {
 	f.conn = nil
 	n.start()
 	f.untilWritable("killed on a full disk, started with space", "logs")
-	judge.judge("killed on a full disk, started with space", true)
+	checker.check("killed on a full disk, started with space", true)
 
 	name = fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
@@ -184,12 +183,12 @@ func TestFullDisk(t *testing.T) {
 	f.conn = nil
 	n.start()
 	f.untilWritable("stopped on a full disk, started with space", "logs")
-	judge.judge("stopped on a full disk, started with space", true)
-	t.Logf("%d records acknowledged around a disk that was full three times", len(ledger.records))
+	checker.check("stopped on a full disk, started with space", true)
+	t.Logf("%d records acknowledged around a disk that was full three times", len(history.records))
 }
 
-// TestFullDiskUnderClients: clients of every kind meet a disk that fills and is freed again and again; nothing
-// acknowledged is lost or doubled.
+// TestFullDiskUnderClients: no acknowledged record is lost or duplicated while the disk is repeatedly filled and freed
+// under load.
 func TestFullDiskUnderClients(t *testing.T) {
 	disk := smallDisk(t, 160)
 	n := newNode(t, "offsets.topic.num.partitions=4", "group.initial.rebalance.delay.ms=0",
@@ -199,9 +198,9 @@ func TestFullDiskUnderClients(t *testing.T) {
 	n.mustAck("probe", "probe-start")
 	topics := []string{"orders", "clicks", "sensors"}
 	createTopics(t, n, 4, 1, topics...)
-	random, ledger := source(t), newLedger()
-	judge := newJudge(t, n, ledger, topics...)
-	load := startLoad(n, ledger, topics)
+	random, history := source(t), newHistory()
+	checker := newChecker(t, n, history, topics...)
+	load := startLoad(n, history, topics)
 	t.Cleanup(load.cancel)
 	for range 4 {
 		time.Sleep(time.Duration(500+random.IntN(500)) * time.Millisecond)
@@ -228,10 +227,10 @@ func TestFullDiskUnderClients(t *testing.T) {
 		}
 	}
 	load.cancel()
-	judge.judge("at the end", true)
+	checker.check("at the end", true)
 	n.kill()
 	n.start()
 	n.mustAck("probe", "probe-end")
-	judge.judge("after a kill", true)
+	checker.check("after a kill", true)
 	t.Logf("%d records acknowledged", load.writes.Load())
 }

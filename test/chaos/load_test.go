@@ -20,31 +20,31 @@ import (
 // idempotentPrefix begins the keys of records that must be stored at most once.
 const idempotentPrefix = "once-"
 
-// bufferedRecords is how many records a producer has without an answer at most.
+// bufferedRecords limits a producer's unacknowledged records.
 const bufferedRecords = 400
 
-// load is what clients do while the broker dies under them.
+// load is the client workload that runs during faults.
 type load struct {
-	ledger  *ledger
+	history *history
 	wg      sync.WaitGroup
 	cancel  context.CancelFunc
 	stopped context.Context
 	writes  atomic.Int64
 	reads   atomic.Int64
 	pace    time.Duration // between two bursts of a producer
-	census  *census       // what consumers are shown; nil for one node
+	audit   *audit        // tracks consumed records; nil for a single node
 }
 
 // startLoad starts the clients of one node: 8 producers, of which 4 are idempotent, 4 groups, and topics that come and go.
-func startLoad(n *node, l *ledger, topics []string) *load {
+func startLoad(n *node, l *history, topics []string) *load {
 	o := newLoad(l, 20*time.Millisecond)
 	o.startProducers(n, 4, topics)
 	o.startGroups(n, topics)
 	return o
 }
 
-func newLoad(l *ledger, pace time.Duration) *load {
-	o := &load{ledger: l, pace: pace}
+func newLoad(l *history, pace time.Duration) *load {
+	o := &load{history: l, pace: pace}
 	var stop context.CancelFunc
 	o.stopped, stop = context.WithCancel(context.Background())
 	o.cancel = func() {
@@ -54,7 +54,7 @@ func newLoad(l *ledger, pace time.Duration) *load {
 	return o
 }
 
-// startProducers starts 8 producers, so many of them idempotent, and a client that creates and deletes topics.
+// startProducers starts 8 producers, the given number idempotent, and a client that creates and deletes topics.
 func (o *load) startProducers(n *node, idempotent int, topics []string) {
 	codecs := []kgo.CompressionCodec{kgo.NoCompression(), kgo.GzipCompression(), kgo.SnappyCompression(), kgo.Lz4Compression(), kgo.ZstdCompression()}
 	for i := range 8 {
@@ -68,7 +68,7 @@ func (o *load) startProducers(n *node, idempotent int, topics []string) {
 		} else {
 			options = append(options, kgo.DisableIdempotentWrite(), kgo.MaxProduceRequestsInflightPerBroker(3))
 			if len(n.seeds) == 0 && i%2 == 1 {
-				options = append(options, kgo.RequiredAcks(kgo.LeaderAck())) // one node: the leader's word is everybody's
+				options = append(options, kgo.RequiredAcks(kgo.LeaderAck())) // equals acks=all on one node
 			}
 			prefix = "some-"
 		}
@@ -79,7 +79,7 @@ func (o *load) startProducers(n *node, idempotent int, topics []string) {
 	o.goes(func() { o.churn(churn) })
 }
 
-// groupMember reads what is committed of the topics, from their start if its group has no offsets.
+// groupMember returns a read_committed group consumer that resets to the earliest offset.
 func groupMember(n *node, group string, topics []string) *kgo.Client {
 	return n.client(kgo.ConsumerGroup(group), kgo.ConsumeTopics(topics...), kgo.DisableAutoCommit(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.SessionTimeout(10*time.Second), kgo.HeartbeatInterval(500*time.Millisecond), kgo.FetchMaxWait(200*time.Millisecond), kgo.BlockRebalanceOnPoll(),
@@ -93,7 +93,7 @@ func (o *load) startGroups(n *node, topics []string) {
 		c := groupMember(n, group, topics)
 		o.goes(func() { o.consume(o.stopped, c, group) })
 	}
-	// The first group has a second member that comes and goes, so that rebalances are cut by kills too.
+	// A second member keeps joining and leaving the first group, so that kills also interrupt rebalances.
 	o.goes(func() {
 		for o.stopped.Err() == nil {
 			stay, leave := context.WithTimeout(o.stopped, 3*time.Second)
@@ -113,7 +113,7 @@ func (o *load) goes(f func()) {
 	}()
 }
 
-// produce writes six records at each pace until it is stopped, then waits for the last answers.
+// produce writes six records per interval until stopped, then waits for outstanding responses.
 func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 	tick := time.NewTicker(o.pace)
 	defer tick.Stop()
@@ -129,9 +129,9 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 				switch {
 				case err == nil:
 					o.writes.Add(1)
-					o.ledger.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, string(r.Key)})
+					o.history.acknowledged(acked{topicPartition{r.Topic, r.Partition}, r.Offset, string(r.Key)})
 				case !errors.Is(err, kgo.ErrClientClosed):
-					o.ledger.fault("producer %s: record %s to %s-%d: %v", prefix, r.Key, r.Topic, r.Partition, err)
+					o.history.fault("producer %s: record %s to %s-%d: %v", prefix, r.Key, r.Topic, r.Partition, err)
 				}
 			})
 		}
@@ -140,7 +140,7 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 			flush, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 			defer cancel()
 			if err := c.Flush(flush); err != nil {
-				o.ledger.fault("producer %s: the last records were not answered: %v", prefix, err)
+				o.history.fault("producer %s: the last records were not answered: %v", prefix, err)
 			}
 			return
 		case <-tick.C:
@@ -148,8 +148,8 @@ func (o *load) produce(c *kgo.Client, prefix string, topics []string) {
 	}
 }
 
-// consume reads as a member of a group until ctx ends, commits as it goes, and notes what was acknowledged. No partition
-// is taken from it between a read and its commit.
+// consume polls and commits until ctx ends, recording acknowledged commits. Rebalances are blocked between a poll and
+// its commit.
 func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 	tick := time.NewTicker(o.pace)
 	defer tick.Stop()
@@ -160,7 +160,7 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			if p.Err != nil {
 				if !errors.Is(p.Err, context.Canceled) {
 					if loss := (*kgo.ErrDataLoss)(nil); errors.As(p.Err, &loss) {
-						o.ledger.fault("%s: %v", group, p.Err)
+						o.history.fault("%s: %v", group, p.Err)
 					}
 				}
 				return
@@ -168,16 +168,16 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 			for _, r := range p.Records {
 				o.reads.Add(1)
 				if !valueFits(string(r.Key), r.Value) {
-					o.ledger.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic, p.Partition, r.Offset, r.Key)
+					o.history.fault("%s: %s-%d offset %d: key %q with a value of another record", group, p.Topic, p.Partition, r.Offset, r.Key)
 				}
 				if positions[p.Topic] == nil {
 					positions[p.Topic] = map[int32]kgo.EpochOffset{}
 				}
 				positions[p.Topic][p.Partition] = kgo.EpochOffset{Epoch: r.LeaderEpoch, Offset: r.Offset + 1}
 			}
-			if o.census != nil && len(p.Records) > 0 {
-				o.census.saw(group, p.Records)
-				o.ledger.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
+			if o.audit != nil && len(p.Records) > 0 {
+				o.audit.saw(group, p.Records)
+				o.history.committing(groupOffset{group, topicPartition{p.Topic, p.Partition}, positions[p.Topic][p.Partition].Offset})
 			}
 		})
 		if len(positions) == 0 {
@@ -193,7 +193,7 @@ func (o *load) consume(ctx context.Context, c *kgo.Client, group string) {
 				for _, p := range t.Partitions {
 					if p.ErrorCode == 0 {
 						at := positions[t.Topic][p.Partition]
-						o.ledger.committed(group, topicPartition{t.Topic, p.Partition}, commit{at.Offset, at.Epoch})
+						o.history.committed(group, topicPartition{t.Topic, p.Partition}, commit{at.Offset, at.Epoch})
 					}
 				}
 			}

@@ -10,10 +10,10 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// patience is how long a node may take for anything.
-const patience = 30 * time.Second
+// timeout bounds every operation on a node.
+const timeout = 30 * time.Second
 
-// node is a running stele.
+// node is a running Stele node.
 type node struct {
 	harness.Node
 	addr string
@@ -29,7 +29,7 @@ func start(t *testing.T, dir string, set ...string) *node {
 	t.Cleanup(n.Kill)
 	err := n.Start(dir, append(defaults, set...)...)
 	if err == nil {
-		n.addr, err = n.WaitReady(patience)
+		n.addr, err = n.WaitReady(timeout)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -37,10 +37,10 @@ func start(t *testing.T, dir string, set ...string) *node {
 	return n
 }
 
-// stop ends the node as an operator would.
+// stop shuts the node down cleanly.
 func (n *node) stop(t *testing.T) {
 	t.Helper()
-	if err := n.Stop(patience); err != nil {
+	if err := n.Stop(timeout); err != nil {
 		t.Fatalf("stopping stele: %v\n%s", err, n.Log())
 	}
 }

@@ -9,36 +9,35 @@ import (
 	"github.com/stelelog/stele/internal/group"
 )
 
-// A checker looks after every event whether the promises hold:
-//
-//   - committed offsets are what the log below the high watermark says, with their epochs; an acknowledged
-//     commit is below the high watermark, so it is never lost, and nothing else moves an offset (P9);
-//   - stable fetches answer what the log said when they came, and nothing while a transaction is open;
-//   - in one generation a partition has one owner and the group one leader; generations do not fall in a
-//     reign, nor below one whose assignment was given out; nothing is accepted for another generation;
-//   - each request is answered once, and within what its timeouts allow; a sync waits only while Completing;
-//   - a member of a Stable group is not removed before its session timeout has passed in silence.
+// A checker verifies these invariants after every event:
+//   - Committed offsets and their epochs match the log below the high watermark, which includes every acknowledged
+//     commit (P9).
+//   - Stable fetches return the log's state at arrival, and no offset while a transaction is open.
+//   - A generation has one leader and one owner per partition, and requests for other generations are rejected.
+//   - Generations never decrease under one coordinator, nor below one whose assignment was delivered.
+//   - Each request gets one response within its timeouts. SyncGroup waits only in CompletingRebalance.
+//   - A member of a Stable group is not removed before its session times out.
 type checker struct {
 	w   *world
 	err error
 
 	committed model // of the log below the high watermark
-	reign     reign
+	term      term
 	owners    map[string]map[int32]string // by group and generation, then partition
 	given     map[string]int32            // highest generation whose assignment was given out, by group
 	acked     int64                       // highest log offset of an acknowledged commit
 	turn      int
-	// counts of what the run has seen, so that a run which tests nothing is noticed
+	// Coverage counters, to detect a run that tests nothing.
 	syncs, commits, stableFetches, unstable int
 }
 
-// A reign is what is known of the present coordinator.
-type reign struct {
+// A term is the checker's state for the current coordinator.
+type term struct {
 	since       time.Time
 	generations map[string]int32
 	leaders     map[string]string    // by group and generation
-	contact     map[string]time.Time // last answered sync, heartbeat or commit, by member id
-	synced      map[string]int32     // generation of the last answered sync, by member id
+	contact     map[string]time.Time // last completed sync, heartbeat or commit, by member id
+	synced      map[string]int32     // generation of the last completed sync, by member id
 }
 
 func newChecker(w *world) *checker {
@@ -51,9 +50,9 @@ func (k *checker) fail(format string, args ...any) {
 	}
 }
 
-// elected begins a reign: generations are those of the log.
+// elected starts a term with the generations in the log.
 func (k *checker) elected() {
-	k.reign = reign{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
+	k.term = term{since: k.w.now, generations: map[string]int32{}, leaders: map[string]string{}, contact: map[string]time.Time{}, synced: map[string]int32{}}
 	for _, e := range k.w.log {
 		k.written(e)
 	}
@@ -65,7 +64,7 @@ func (k *checker) written(e entry) {
 	if v == nil {
 		return
 	}
-	k.reign.generations[id] = max(k.reign.generations[id], v.Generation)
+	k.term.generations[id] = max(k.term.generations[id], v.Generation)
 }
 
 func (k *checker) truncated(end int64) {
@@ -86,8 +85,8 @@ func (k *checker) answeredAll() {
 	}
 }
 
-// arrived notes at which generation a request came.
-func (k *checker) arrived(r *request) { r.generation = k.reign.generations[groupOf(r.body)] }
+// arrived records the group's generation when a request arrives.
+func (k *checker) arrived(r *request) { r.generation = k.term.generations[groupOf(r.body)] }
 
 func groupOf(body any) string {
 	switch b := body.(type) {
@@ -103,8 +102,8 @@ func groupOf(body any) string {
 	return ""
 }
 
-// answered looks at one answer.
-func (k *checker) answered(r *request, response group.Response) {
+// checkResponse validates one response.
+func (k *checker) checkResponse(r *request, response group.Response) {
 	id := groupOf(r.body)
 	switch reply := response.(type) {
 	case *group.JoinReply:
@@ -132,12 +131,12 @@ func (k *checker) answered(r *request, response group.Response) {
 }
 
 func (k *checker) alive(memberID string, at time.Time) {
-	if at.After(k.reign.contact[memberID]) {
-		k.reign.contact[memberID] = at
+	if at.After(k.term.contact[memberID]) {
+		k.term.contact[memberID] = at
 	}
 }
 
-// sameGeneration demands that what was accepted named the generation that the group then had.
+// sameGeneration checks that an accepted request carried the group's generation.
 func (k *checker) sameGeneration(r *request, generation int32) {
 	if generation != r.generation {
 		k.fail("%T for generation %d is accepted at generation %d", r.body, generation, r.generation)
@@ -145,19 +144,19 @@ func (k *checker) sameGeneration(r *request, generation int32) {
 }
 
 func (k *checker) joined(id string, reply *group.JoinReply) {
-	if now := k.reign.generations[id]; reply.Generation < now {
+	if now := k.term.generations[id]; reply.Generation < now {
 		k.fail("group %s: generation falls from %d to %d", id, now, reply.Generation)
 	}
 	if given := k.given[id]; reply.Generation < given {
 		k.fail("group %s: generation %d after the assignment of %d was given out", id, reply.Generation, given)
 	}
-	k.reign.generations[id] = reply.Generation
+	k.term.generations[id] = reply.Generation
 	key := fmt.Sprintf("%s/%d", id, reply.Generation)
-	leader, known := k.reign.leaders[key]
+	leader, known := k.term.leaders[key]
 	if known && leader != identity(reply.Leader) {
 		k.fail("generation %s is led by %s and by %s", key, leader, reply.Leader)
 	}
-	k.reign.leaders[key] = identity(reply.Leader)
+	k.term.leaders[key] = identity(reply.Leader)
 	for _, m := range reply.Members {
 		if identity(m.MemberID) != string(m.Metadata) {
 			k.fail("generation %s: %s has the metadata of %s", key, m.MemberID, m.Metadata)
@@ -179,7 +178,7 @@ func (k *checker) synced(id string, req *kmsg.SyncGroupRequest, reply *group.Syn
 		k.owners[key][int32(p)] = member
 	}
 	k.given[id] = max(k.given[id], req.Generation)
-	k.reign.synced[req.MemberID] = req.Generation
+	k.term.synced[req.MemberID] = req.Generation
 	k.alive(req.MemberID, k.w.now)
 }
 
@@ -223,7 +222,7 @@ func (k *checker) commit(r *request, reply *group.CommitReply) {
 	}
 }
 
-// compare demands that a fetch answers what the model says.
+// compare checks an OffsetFetch response against the model.
 func (k *checker) compare(m model, stable bool, id string, reply *group.FetchReply) {
 	for _, t := range reply.Topics {
 		for _, p := range t.Partitions {
@@ -248,8 +247,8 @@ func (k *checker) compare(m model, stable bool, id string, reply *group.FetchRep
 	}
 }
 
-// look is done after every event.
-func (k *checker) look() {
+// check runs after every event.
+func (k *checker) check() {
 	for ; k.committed.end < k.w.hw; k.committed.end++ {
 		k.committed.apply(k.committed.end, k.w.log[k.committed.end])
 	}
@@ -272,7 +271,7 @@ func (k *checker) look() {
 	k.compare(k.committed, false, id, reply)
 }
 
-// bound is the longest that a request may wait.
+// bound returns the longest that a request may wait.
 func bound(body any) time.Duration {
 	switch body.(type) {
 	case *kmsg.JoinGroupRequest, *kmsg.SyncGroupRequest:
@@ -281,14 +280,14 @@ func bound(body any) time.Duration {
 	return writeTimeout
 }
 
-// tick runs the coordinator's clocks, and demands of each member that disappears that it was silent.
+// tick fires the coordinator's timers and checks that only timed-out members are removed.
 func (k *checker) tick(groups []string) {
 	c := k.w.lead
 	before := make([]group.DescribedGroup, len(groups))
 	generations := make([]int32, len(groups))
 	for i, id := range groups {
 		before[i] = c.shard.DescribeGroup(k.w.now, id)
-		generations[i] = k.reign.generations[id]
+		generations[i] = k.term.generations[id]
 	}
 	c.apply(c.shard.Tick(k.w.now), nil)
 	for i, was := range before {
@@ -300,18 +299,18 @@ func (k *checker) tick(groups []string) {
 			still[m.MemberID] = true
 		}
 		for _, m := range was.Members {
-			gen, synced := k.reign.synced[m.MemberID]
+			gen, synced := k.term.synced[m.MemberID]
 			if still[m.MemberID] || !synced || gen != generations[i] {
 				continue
 			}
-			if silent := k.w.now.Sub(k.reign.contact[m.MemberID]); silent < k.w.sessions[identity(m.MemberID)] {
+			if silent := k.w.now.Sub(k.term.contact[m.MemberID]); silent < k.w.sessions[identity(m.MemberID)] {
 				k.fail("%s is removed from a Stable group after %v of silence", m.MemberID, silent)
 			}
 		}
 	}
 }
 
-// A model is what a log says about offsets, read with another decoder and in the plainest way.
+// A model holds the offsets in a log, decoded independently of the coordinator.
 type model struct {
 	offsets map[offsetKey]position
 	pending map[int64]map[offsetKey]position

@@ -30,17 +30,17 @@ type host struct {
 	w  *world
 	id int
 
-	mu    sync.Mutex
-	disks *vfs.Mem
-	life  *life
-	lives int
-	down  bool      // on purpose: somebody will start it again
-	loss  time.Time // when what was not synced was lost last
-	wiped time.Time // when a disk was replaced last
+	mu      sync.Mutex
+	disks   *vfs.Mem
+	process *process
+	lives   int
+	down    bool      // stopped on purpose; a restart is scheduled
+	loss    time.Time // last loss of unsynced data
+	wiped   time.Time // when a disk was replaced last
 }
 
-// life is one process, from its start to its end.
-type life struct {
+// process is one incarnation of a node.
+type process struct {
 	h      *host
 	number int
 	net    *simnet.Host
@@ -51,28 +51,28 @@ type life struct {
 	node   atomic.Pointer[node.Node]
 	ready  atomic.Bool
 	ended  chan struct{}
-	// stopping is closed when a stop that somebody asked for is over; nil while nobody has. h.mu guards it.
+	// stopping is closed when a requested shutdown completes, and is nil until one is requested. h.mu guards it.
 	stopping chan struct{}
 
 	circling sync.Mutex
-	circles  map[*replica.Partition]int // how often in a row a partition's log was found to differ
+	circles  map[*replica.Partition]int // consecutive divergences
 
 	broken   atomic.Pointer[brokenDisk]
-	lagging  atomic.Int64 // nanoseconds that its fetchers hold each answer back: a slow disk of a follower
+	lagging  atomic.Int64 // fetch response delay in ns; models a slow follower
 	skew     atomic.Int64 // nanoseconds by which its clock has jumped
 	failures atomic.Int64 // writes that were failed
-	rotten   atomic.Int32 // in how many of a thousand answers to its fetchers something is wrong
+	rotten   atomic.Int32 // corrupted fetch responses per thousand
 }
 
-// brokenDisk is what is wrong with a disk: operations on names that contain part fail.
+// brokenDisk makes operations fail on paths that contain part.
 type brokenDisk struct {
 	part  string
-	kind  vfs.OpKind // vfs.OpAny: all that change something
+	kind  vfs.OpKind // vfs.OpAny: all mutating operations
 	err   error
-	short bool // writes put down a part
+	short bool // writes are partial
 }
 
-// nodeConfig is what every node is configured with; times are shorter than the defaults, so that more happens.
+// nodeConfig returns what every node is configured with; times are shorter than the defaults, so that more happens.
 func (w *world) nodeConfig(id int) *config.Broker {
 	set := []string{
 		fmt.Sprintf("node.id=%d", id), "cluster.id=simulatedsimulatedsim1", "http.listen=",
@@ -108,20 +108,20 @@ func (h *host) start() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.down = false
-	if h.life != nil || h.w.over.Load() {
+	if h.process != nil || h.w.over.Load() {
 		return
 	}
 	h.w.net.PowerOn(h.id)
 	h.lives++
-	l := &life{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
+	l := &process{h: h, number: h.lives, net: h.w.net.Attach(h.id), fault: vfs.NewFault(h.disks), began: time.Now(), ended: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.fault.Watch(l.operation)
-	h.life = l
+	h.process = l
 	h.w.running.Go(func() { l.run(h.w.nodeConfig(h.id)) })
 }
 
-// operation fails what the broken disk fails.
-func (l *life) operation(op vfs.Operation) *vfs.Failure {
+// operation returns the failure to inject into op, if any.
+func (l *process) operation(op vfs.Operation) *vfs.Failure {
 	b := l.broken.Load()
 	if b == nil || !strings.Contains(op.Name, b.part) {
 		return nil
@@ -140,7 +140,7 @@ func (l *life) operation(op vfs.Operation) *vfs.Failure {
 	return f
 }
 
-func (l *life) run(c *config.Broker) {
+func (l *process) run(c *config.Broker) {
 	h := l.h
 	defer close(l.ended)
 	logger := slog.New(h.w.lines.handler(h.id, l.number))
@@ -156,7 +156,7 @@ func (l *life) run(c *config.Broker) {
 		}
 	}
 	if l.ctx.Err() == nil {
-		h.w.lines.say("node %d ends by itself: %v", h.id, err)
+		h.w.lines.logf("node %d ends by itself: %v", h.id, err)
 		h.w.endedByItself.Add(1)
 		go h.crash(l, vfs.LoseNothing, false, time.Second)
 		<-l.ctx.Done()
@@ -171,10 +171,10 @@ func (l *life) run(c *config.Broker) {
 	}
 }
 
-// crash ends a process at once; what its disks have lost is decided by loss. It is started again after a while.
-func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool {
+// crash kills a process, drops unsynced data according to loss, and restarts it after pause.
+func (h *host) crash(l *process, loss vfs.Loss, off bool, pause time.Duration) bool {
 	h.mu.Lock()
-	if l == nil || h.life != l {
+	if l == nil || h.process != l {
 		h.mu.Unlock()
 		return false
 	}
@@ -183,7 +183,7 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 	if loss != vfs.LoseNothing {
 		h.loss = time.Now()
 	}
-	h.life = nil
+	h.process = nil
 	h.down = true
 	h.mu.Unlock()
 	l.cancel()
@@ -191,10 +191,10 @@ func (h *host) crash(l *life, loss vfs.Loss, off bool, pause time.Duration) bool
 	return true
 }
 
-// stop ends a process as an operator does, and starts another after a while.
+// stop shuts the process down cleanly and restarts it after pause.
 func (h *host) stop(pause time.Duration) {
 	h.mu.Lock()
-	l := h.life
+	l := h.process
 	if l == nil || !l.ready.Load() || h.down {
 		h.mu.Unlock()
 		return
@@ -205,19 +205,19 @@ func (h *host) stop(pause time.Duration) {
 	l.node.Load().Stop()
 	close(l.stopping)
 	h.mu.Lock()
-	if h.life != l {
+	if h.process != l {
 		h.mu.Unlock()
 		return // it crashed meanwhile
 	}
 	l.net.Disconnect(false)
-	h.life = nil
+	h.process = nil
 	h.mu.Unlock()
 	l.cancel()
 	<-l.ended
 	h.w.after(pause, h.start)
 }
 
-// has says whether a file or directory is on the machine's disks.
+// has reports whether a file or directory is on the machine's disks.
 func (h *host) has(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -237,7 +237,7 @@ func (h *host) wipe(dirs ...string) {
 	h.loss, h.wiped = time.Now(), time.Now()
 }
 
-// lost is when the machine lost records last; flushed: also those that were synced.
+// lost returns when the host last lost records. If flushed is set, only the loss of synced records counts.
 func (h *host) lost(flushed bool) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -247,13 +247,13 @@ func (h *host) lost(flushed bool) time.Time {
 	return h.loss
 }
 
-func (h *host) now() *life {
+func (h *host) now() *process {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.life
+	return h.process
 }
 
-// node is what runs on the machine now, nil if nothing does that has its parts.
+// node returns the running node, or nil if none is assembled.
 func (h *host) node() *node.Node {
 	if l := h.now(); l != nil {
 		return l.node.Load()
@@ -261,8 +261,8 @@ func (h *host) node() *node.Node {
 	return nil
 }
 
-// followed counts what followers do. No leader ever sends what lies below their logs' end, or in an epoch below.
-func (l *life) followed(e replica.FollowEvent) {
+// followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.
+func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
 	if e.Cut == nil && !e.Answer.Diverging && e.Step == core.FollowAppend {
@@ -283,15 +283,14 @@ func (l *life) followed(e replica.FollowEvent) {
 	}
 }
 
-// leader stands between this node's fetchers and their leaders: what they read is late, or has errors that Stele nodes
-// among themselves do not give each other.
-func (l *life) leader(id int32, inner replica.Leader) replica.Leader {
+// leader wraps a fetcher's leader to inject delays and errors that Stele leaders never return.
+func (l *process) leader(id int32, inner replica.Leader) replica.Leader {
 	return &badLeader{Leader: inner, l: l, rng: rand.New(rand.NewPCG(l.h.w.seed, uint64(l.h.id)<<32|uint64(l.number)<<16|uint64(id)))}
 }
 
 type badLeader struct {
 	replica.Leader
-	l   *life
+	l   *process
 	rng *rand.Rand
 }
 
@@ -313,15 +312,15 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 	if rotten := int(b.l.rotten.Load()); rotten > 0 {
 		for i := range answers {
 			if b.rng.IntN(1000) < rotten {
-				b.spoil(&answers[i], asked)
+				b.corrupt(&answers[i], asked)
 			}
 		}
 	}
 	return answers, err
 }
 
-// blur takes from a diverging answer what a leader without epochs could not say, or names an epoch that the follower has
-// never heard of. No Stele node answers so. It never makes the follower cut more than the true answer would.
+// blur removes the diverging epoch from a response, or replaces it with one unknown to the follower. Stele leaders do
+// neither. It never causes more truncation than the original response.
 func (b *badLeader) blur(a *replica.Followed) {
 	switch b.rng.IntN(3) {
 	case 0:
@@ -339,13 +338,13 @@ func (b *badLeader) blur(a *replica.Followed) {
 	}
 }
 
-// spoil makes something wrong with an answer that a follower must bear without harm.
-func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
+// corrupt damages a response in a way that a follower must tolerate.
+func (b *badLeader) corrupt(a *replica.Followed, asked []replica.FollowQuery) {
 	if a.Err != nil || a.Diverging {
 		return
 	}
 	switch b.rng.IntN(7) {
-	case 6: // as a leader sends whose reign has just begun anew
+	case 6: // as from a leader that was just re-elected
 		for _, q := range asked {
 			if q.TopicID == a.TopicID && q.Partition == a.Partition && len(a.Records) > batchHeader {
 				a.Records = append([]byte(nil), a.Records...)
@@ -354,7 +353,7 @@ func (b *badLeader) spoil(a *replica.Followed, asked []replica.FollowQuery) {
 		}
 	case 0, 1, 2:
 		if len(a.Records) > batchHeader {
-			// Only bytes that the checksum covers: base offset and epoch are the leader's word alone.
+			// Corrupt only bytes covered by the CRC, which excludes the base offset and leader epoch.
 			size := min(len(a.Records), 12+int(binary.BigEndian.Uint32(a.Records[8:])))
 			a.Records = append([]byte(nil), a.Records...)
 			a.Records[21+b.rng.IntN(size-21)] ^= 1 << b.rng.IntN(8)

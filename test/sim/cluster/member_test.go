@@ -11,9 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// ledger is what the members of one group have committed: one of them at a time, since only the one to whom a partition
-// is assigned in the present generation may.
-type ledger struct {
+// groupCommits tracks a group's commits. Only a partition's owner in the current generation can commit it.
+type groupCommits struct {
 	mu    sync.Mutex
 	state map[int32]*committed
 }
@@ -21,7 +20,7 @@ type ledger struct {
 // member is a consumer in a group, by the classic protocol.
 type member struct {
 	*consumer
-	ledger *ledger
+	groupCommits *groupCommits
 
 	id         string
 	generation int32
@@ -60,7 +59,7 @@ func (m *member) run(ctx context.Context) {
 	}
 }
 
-// join enters the group and gets partitions. Its leader deals them out in turn.
+// join joins the group and gets an assignment. The leader assigns round-robin.
 func (m *member) join(ctx context.Context) bool {
 	if !m.commits.find(ctx) {
 		return false
@@ -74,7 +73,7 @@ func (m *member) join(ctx context.Context) bool {
 	var r *kmsg.JoinGroupResponse
 	for range 2 {
 		req.MemberID = m.id
-		resp, err := m.ask(ctx, m.commits.coord, 15*time.Second, req)
+		resp, err := m.request(ctx, m.commits.coord, 15*time.Second, req)
 		if err != nil {
 			m.commits.coord = 0
 			return false
@@ -104,7 +103,7 @@ func (m *member) join(ctx context.Context) bool {
 			sync.GroupAssignment = append(sync.GroupAssignment, a)
 		}
 	}
-	resp, err := m.ask(ctx, m.commits.coord, 15*time.Second, sync)
+	resp, err := m.request(ctx, m.commits.coord, 15*time.Second, sync)
 	if err != nil {
 		m.commits.coord = 0
 		return false
@@ -122,7 +121,7 @@ func (m *member) join(ctx context.Context) bool {
 	return true
 }
 
-// goesOn says whether an answer of the coordinator lets the member go on as it is; else it is to join, perhaps anew.
+// goesOn reports whether the member can continue without rejoining after this error code.
 func (m *member) goesOn(code int16) bool {
 	switch err := kerr.ErrorForCode(code); {
 	case err == nil:
@@ -142,10 +141,10 @@ func (m *member) heartbeat(ctx context.Context) bool {
 	}
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group, req.Generation, req.MemberID = m.group, m.generation, m.id
-	resp, err := m.ask(ctx, m.commits.coord, 3*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 3*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
-		return true // it may be found elsewhere, and go on
+		return true // the coordinator may have moved
 	}
 	return m.goesOn(resp.(*kmsg.HeartbeatResponse).ErrorCode)
 }
@@ -157,7 +156,7 @@ func (m *member) leave(ctx context.Context) {
 	one.MemberID = m.id
 	req.Members = append(req.Members, one)
 	if m.commits.coord > 0 {
-		_, _ = m.ask(ctx, m.commits.coord, 3*time.Second, req)
+		_, _ = m.request(ctx, m.commits.coord, 3*time.Second, req)
 	}
 	m.generation, m.id = -1, ""
 }
@@ -182,7 +181,7 @@ func (m *member) resume(ctx context.Context) bool {
 	gt.Topic, gt.TopicID, gt.Partitions = m.kind.name, m.topic, m.assigned
 	g.Topics = append(g.Topics, gt)
 	req.Groups = append(req.Groups, g)
-	resp, err := m.ask(ctx, m.commits.coord, 5*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 5*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
 		return false
@@ -199,7 +198,7 @@ func (m *member) resume(ctx context.Context) bool {
 		if p.Metadata != nil {
 			got.text = *p.Metadata
 		}
-		m.judge(p.Partition, got)
+		m.check(p.Partition, got)
 		if p.Offset >= 0 {
 			m.positions[p.Partition] = position{offset: p.Offset, epoch: p.LeaderEpoch, set: true}
 		}
@@ -207,12 +206,12 @@ func (m *member) resume(ctx context.Context) bool {
 	return true
 }
 
-// judge holds what the group has against what was committed.
-func (m *member) judge(partition int32, got oneCommit) {
+// check compares a fetched offset with the group's commits.
+func (m *member) check(partition int32, got oneCommit) {
 	unclean := m.w.uncleanOffsets()
-	m.ledger.mu.Lock()
-	defer m.ledger.mu.Unlock()
-	s := m.ledger.state[partition]
+	m.groupCommits.mu.Lock()
+	defer m.groupCommits.mu.Unlock()
+	s := m.groupCommits.state[partition]
 	if s == nil || s.last == nil {
 		return
 	}
@@ -240,17 +239,17 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 		return true
 	}
 	at := m.positions[partition]
-	m.ledger.mu.Lock()
-	s := m.ledger.state[partition]
+	m.groupCommits.mu.Lock()
+	s := m.groupCommits.state[partition]
 	if s == nil {
 		s = &committed{}
-		m.ledger.state[partition] = s
+		m.groupCommits.state[partition] = s
 	}
 	s.count++
 	one := &oneCommit{at.offset, at.epoch, fmt.Sprintf("%s-%d", m.name, s.count)}
-	// Until it is answered nobody knows: another member may be given it already.
+	// Another member may fetch this commit before it is acknowledged.
 	s.unsure = append(s.unsure, one)
-	m.ledger.mu.Unlock()
+	m.groupCommits.mu.Unlock()
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation, req.MemberID = m.group, m.generation, m.id
 	rp := kmsg.NewOffsetCommitRequestTopicPartition()
@@ -258,7 +257,7 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	rt := kmsg.NewOffsetCommitRequestTopic()
 	rt.Topic, rt.TopicID, rt.Partitions = m.kind.name, m.topic, append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
-	resp, err := m.ask(ctx, m.commits.coord, 5*time.Second, req)
+	resp, err := m.request(ctx, m.commits.coord, 5*time.Second, req)
 	if err != nil {
 		m.commits.coord = 0
 		return true
@@ -273,8 +272,8 @@ func (m *member) commit(ctx context.Context, partition int32) bool {
 	}
 	unclean := m.w.uncleanOffsets()
 	_, there := m.w.offsets()
-	m.ledger.mu.Lock()
-	defer m.ledger.mu.Unlock()
+	m.groupCommits.mu.Lock()
+	defer m.groupCommits.mu.Unlock()
 	s.last, s.unclean, s.there = one, unclean, there
 	m.w.committed.Add(1)
 	return true

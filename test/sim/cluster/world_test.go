@@ -23,7 +23,7 @@ import (
 // world is one run of the simulator.
 type world struct {
 	seed        uint64
-	rng         *rand.Rand // of the faults; the main goroutine's
+	rng         *rand.Rand // for faults; main goroutine only
 	controllers int
 	settings    []string // override those of nodeConfig
 	eligible    bool     // eligible leader replicas are kept
@@ -32,9 +32,9 @@ type world struct {
 	lines       *lines
 	kinds       []*topicKind
 	decided     *decisions
-	judge       *judge
+	checker     *checker
 	coverage    *coverage
-	quiet       chan struct{} // closed when faults are over: whatever waits to heal does so at once
+	quiet       chan struct{} // closed when faults end, to trigger pending repairs
 	running     sync.WaitGroup
 	over        atomic.Bool // no process is started any more
 	load        context.Context
@@ -72,7 +72,7 @@ func newWorld(seed uint64, c *coverage) *world {
 		},
 	}
 	w.eligible = seed%4 != 0
-	w.decided, w.judge = newDecisions(w), newJudge(w)
+	w.decided, w.checker = newDecisions(w), newChecker(w)
 	w.load, w.endLoad = context.WithCancel(context.Background())
 	for id := 1; id <= 4; id++ {
 		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem()})
@@ -89,7 +89,7 @@ func (w *world) kindOf(name string) *topicKind {
 	return nil
 }
 
-// fail notes the first thing that is wrong; the run ends soon.
+// fail records the first failure, which ends the run.
 func (w *world) fail(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -99,7 +99,7 @@ func (w *world) fail(err error) {
 func (w *world) failLocked(err error) {
 	if w.err == nil {
 		w.err = err
-		w.lines.say("FAILED: %v", err)
+		w.lines.logf("FAILED: %v", err)
 	}
 }
 
@@ -122,7 +122,7 @@ func (w *world) after(d time.Duration, f func()) {
 	})
 }
 
-// partition finds what the controllers say of a partition.
+// partition returns a partition's state in the metadata log.
 func (w *world) partition(id kafka.UUID, partition int32) *partitionState {
 	t := w.decided.topics[id]
 	if t == nil {
@@ -131,7 +131,7 @@ func (w *world) partition(id kafka.UUID, partition int32) *partitionState {
 	return t.partitions[partition]
 }
 
-// promise keeps a record that must not be lost.
+// promise registers records that must not be lost.
 func (w *world) promise(topic kafka.UUID, partition int32, all ...evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -141,17 +141,17 @@ func (w *world) promise(topic kafka.UUID, partition int32, all ...evidence) {
 	}
 }
 
-// acknowledged takes an acknowledgement of acks=all: each record is a promise from now on. since is the leader epoch that
-// the node knew when it was asked.
+// acknowledged registers records acknowledged with acks=all. since is the node's leader epoch at the time of the
+// request.
 func (w *world) acknowledged(node int, topic kafka.UUID, partition, since int32, base int64, ids []uint64) {
 	found := w.written(node, topic, partition, base, ids)
 	if len(found) == len(ids) {
 		w.promise(topic, partition, found...)
 		return
 	}
-	// The leader has ended, or does not lead any more, since it answered; or it has acknowledged what it has not.
+	// The leader has stopped or resigned since responding, or it acknowledged records that it lacks.
 	w.unplaced.Add(1)
-	w.lines.say("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
+	w.lines.logf("acknowledged by node %d at %d, and not found there: %x", node, base, ids)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if err := w.decided.follow(); err != nil {
@@ -188,7 +188,7 @@ func (w *world) written(node int, topic kafka.UUID, partition int32, base int64,
 	return found
 }
 
-// replicasOf is a copy of a partition's replicas, and who leads.
+// replicasOf returns a copy of a partition's replicas, and who leads.
 func (w *world) replicasOf(topic string, partition int32) (replicas []int32, leader int32) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -208,7 +208,7 @@ func (w *world) abandon(ids []uint64) {
 	}
 }
 
-// replicaAt is a node's replica of a partition, nil if it has none now.
+// replicaAt returns a node's replica of a partition, nil if it has none now.
 func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.Partition {
 	if n := w.hosts[node-1].node(); n != nil && n.Replicas() != nil {
 		if one, err := n.Replicas().PartitionByID(topic, partition); err == nil {
@@ -218,7 +218,7 @@ func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.
 	return nil
 }
 
-// roleAt is what a node believes of a partition: no epoch and nobody in sync if it has none.
+// roleAt returns a node's view of a partition, with no epoch or ISR if it has no replica.
 func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderAndISR {
 	if one := w.replicaAt(node, topic, partition); one != nil {
 		return one.Role().LeaderAndISR
@@ -226,8 +226,8 @@ func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderA
 	return core.LeaderAndISR{LeaderEpoch: core.NoEpoch}
 }
 
-// allLost says whether every replica that was in sync has lost what was not synced since. Where no eligible leaders are
-// kept, the last one in sync leads again with what it has: then it is enough that one who has led since had lost it.
+// allLost reports whether every ISR member has lost unsynced data since v. Without eligible leader replicas the last
+// ISR member is re-elected regardless, so a loss on any later leader suffices.
 func (w *world) allLost(p *partitionState, v *evidence) bool {
 	flushed := p.topic.kind != nil && p.topic.kind.flush
 	if !w.eligible {
@@ -262,20 +262,20 @@ func (w *world) uncleanOffsets() (n int) {
 	return n
 }
 
-// offsets is the partition that holds the groups' offsets, and evidence of what is written there now.
+// offsets returns the partition that holds the groups' offsets, and evidence of what is written there now.
 func (w *world) offsets() (p *partitionState, now evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, t := range w.decided.topics {
 		if p := t.partitions[0]; t.kind == nil && p != nil {
-			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // a commit's patience
+			return p, evidence{isr: p.isr, at: time.Now().Add(-5 * time.Second), low: p.leaderEpoch} // commit timeout
 		}
 	}
 	return nil, now
 }
 
-// coordinates says whether that node coordinates the groups by the controllers' word. One that has not heard yet that it
-// does not any more goes on to answer with what it has, here as in Kafka.
+// coordinates reports whether the metadata log names node as the group coordinator. As in Kafka, a deposed coordinator
+// serves stale offsets until it learns of the change.
 func (w *world) coordinates(node int) bool {
 	p, _ := w.offsets()
 	w.mu.Lock()
@@ -300,7 +300,7 @@ func (w *world) topicGone(id kafka.UUID) bool {
 
 const (
 	faultTime = 10 * time.Minute
-	// healTime is how long a healed cluster may take to be whole again.
+	// healTime bounds convergence after faults end.
 	healTime = 3 * time.Minute
 )
 
@@ -321,8 +321,8 @@ func (w *world) run() {
 	end := time.Now().Add(faultTime)
 	for time.Now().Before(end) && w.failure() == nil {
 		time.Sleep(time.Duration(200+w.rng.IntN(2500)) * time.Millisecond)
-		w.disturb()
-		w.look(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
+		w.injectFault()
+		w.check(w.rng.IntN(40) == 0 || w.lines.swapped.Swap(false))
 	}
 	if w.failure() != nil {
 		return
@@ -333,10 +333,10 @@ func (w *world) run() {
 	w.converge()
 }
 
-func (w *world) look(whole bool) {
+func (w *world) check(whole bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if err := w.judge.look(whole); err != nil {
+	if err := w.checker.check(whole); err != nil {
 		w.failLocked(err)
 	}
 }
@@ -349,7 +349,7 @@ func (w *world) prepare() bool {
 		time.Sleep(time.Second)
 		missing := 0
 		for _, k := range w.kinds {
-			w.look(false)
+			w.check(false)
 			if t := w.decided.names[k.name]; t == nil || len(t.partitions) < k.partitions {
 				missing++
 				_ = w.createTopic(c, k)
@@ -373,12 +373,12 @@ func (w *world) disableEligible() {
 		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
 		f.Feature, f.MaxVersionLevel, f.UpgradeType = metadata.FeatureELR, 0, 2
 		req.FeatureUpdates = append(req.FeatureUpdates, f)
-		resp, err := c.ask(context.Background(), c.anyNode(), 5*time.Second, req)
+		resp, err := c.request(context.Background(), c.anyNode(), 5*time.Second, req)
 		if err == nil && resp.(*kmsg.UpdateFeaturesResponse).ErrorCode == 0 {
 			return
 		}
 		if r, ok := resp.(*kmsg.UpdateFeaturesResponse); ok && r.ErrorMessage != nil {
-			w.lines.say("features: error %d, %s", r.ErrorCode, *r.ErrorMessage)
+			w.lines.logf("features: error %d, %s", r.ErrorCode, *r.ErrorMessage)
 		}
 		time.Sleep(time.Second)
 	}
@@ -404,7 +404,7 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 		set("flush.messages", "1")
 	}
 	req.Topics = append(req.Topics, t)
-	resp, err := c.ask(context.Background(), c.anyNode(), 5*time.Second, req)
+	resp, err := c.request(context.Background(), c.anyNode(), 5*time.Second, req)
 	if err != nil {
 		return err
 	}
@@ -439,20 +439,20 @@ func (w *world) startClients() {
 	}
 }
 
-// startAdmin begins what operators and groups do.
+// startAdmin starts the admin and group workloads.
 func (w *world) startAdmin() {
 	a := &admin{client: w.newClient("admin", 50)}
 	w.running.Go(func() { a.run(w.load) })
-	book := &ledger{state: map[int32]*committed{}}
+	book := &groupCommits{state: map[int32]*committed{}}
 	for n := range uint64(2) {
-		m := &member{ledger: book, consumer: &consumer{client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members", pace: 900 * time.Millisecond}}
+		m := &member{groupCommits: book, consumer: &consumer{client: w.newClient(fmt.Sprintf("member-%d", n), 60+n), kind: w.kinds[0], group: "members", pace: 900 * time.Millisecond}}
 		w.running.Go(func() { m.run(w.load) })
 	}
 }
 
 // heal ends all faults.
 func (w *world) heal() {
-	w.lines.say("healing")
+	w.lines.logf("healing")
 	close(w.quiet)
 	for _, h := range w.hosts {
 		w.net.Delay(h.id, 0)
@@ -466,20 +466,20 @@ func (w *world) heal() {
 	}
 }
 
-// converge waits until all replicas are whole, and checks that they are the same.
+// converge waits until all replicas have caught up and checks that they are identical.
 func (w *world) converge() {
 	operator := &admin{client: w.newClient("operator", 51)}
 	defer operator.close()
 	why := ""
 	for began := time.Now(); time.Since(began) < healTime; {
 		time.Sleep(2 * time.Second)
-		w.look(false)
+		w.check(false)
 		if w.failure() != nil {
 			return
 		}
-		if why = w.notWhole(); why == "" {
-			w.look(true)
-			w.census()
+		if why = w.notConverged(); why == "" {
+			w.check(true)
+			w.checkFinal()
 			return
 		}
 		operator.giveUpWipedLeaders(context.Background())
@@ -487,8 +487,8 @@ func (w *world) converge() {
 	w.fail(fmt.Errorf("not whole %s after all faults were over: %s", healTime, why))
 }
 
-// notWhole says what is missing, "" if nothing is.
-func (w *world) notWhole() string {
+// notConverged returns why the cluster has not converged, or "".
+func (w *world) notConverged() string {
 	for _, h := range w.hosts {
 		if l := h.now(); l == nil || !l.ready.Load() {
 			return fmt.Sprintf("node %d is not ready", h.id)
@@ -521,9 +521,8 @@ func (w *world) notWhole() string {
 	return ""
 }
 
-// census compares the replicas of each partition, record by record, and counts: each promise is kept, each id is there once,
-// and those of one producer are in order.
-func (w *world) census() {
+// checkFinal checks that replicas are identical and hold every committed record once, in producer order.
+func (w *world) checkFinal() {
 	for _, t := range w.decided.topics {
 		if t.deleted || w.failure() != nil {
 			continue
@@ -531,7 +530,7 @@ func (w *world) census() {
 		for _, p := range t.partitions {
 			var first *mirror
 			for _, id := range p.replicas {
-				m := w.judge.mirrors[mirrorKey{w.hosts[id-1].now(), p}]
+				m := w.checker.mirrors[mirrorKey{w.hosts[id-1].now(), p}]
 				if m == nil {
 					w.fail(fmt.Errorf("census: %s on broker %d was not read", p, id))
 					return
@@ -598,7 +597,7 @@ func (w *world) end() {
 	w.over.Store(true)
 	for _, h := range w.hosts {
 		h.mu.Lock()
-		l := h.life
+		l := h.process
 		h.mu.Unlock()
 		if l != nil {
 			l.cancel()

@@ -22,15 +22,15 @@ type broker struct {
 	id   int32
 	dirs []kafka.UUID
 
-	life        int
-	up          bool
-	incarnation kafka.UUID
-	epoch       int64 // -1 until registered
-	last        int64 // epoch to name at the next registration: -1 unless the last stop was clean
-	registering bool
-	fenced      bool
-	leaving     bool
-	offline     []kafka.UUID
+	incarnationNumber int
+	up                bool
+	incarnation       kafka.UUID
+	epoch             int64 // -1 until registered
+	last              int64 // epoch to name at the next registration: -1 unless the last stop was clean
+	registering       bool
+	fenced            bool
+	leaving           bool
+	offline           []kafka.UUID
 
 	// The copy of the metadata.
 	leader      int32
@@ -42,29 +42,29 @@ type broker struct {
 	applied     int
 }
 
-// loading is a snapshot on its way.
+// loading is a snapshot download in progress.
 type loading struct {
 	id    kmsg.FetchResponseTopicPartitionSnapshotID
 	bytes []byte
 }
 
-func (b *broker) alive(life int) bool { return b.up && b.life == life }
+func (b *broker) alive(incarnation int) bool { return b.up && b.incarnationNumber == incarnation }
 
 func (b *broker) start() {
 	if b.up {
 		return
 	}
-	b.life++
+	b.incarnationNumber++
 	b.up, b.epoch, b.fenced, b.leaving, b.registering, b.offline = true, -1, true, false, false, nil
 	b.incarnation = kafka.NewUUID(bytesOf{b.w.rng})
 	b.leader, b.leaderEpoch, b.image, b.end, b.endEpoch, b.loading, b.applied = -1, 0, metadata.EmptyImage(), 0, 0, nil, 0
 	b.w.mark("broker", int64(b.id))
-	b.follow(b.life)
-	b.heartbeat(b.life)
-	b.lead(b.life)
+	b.follow(b.incarnationNumber)
+	b.heartbeat(b.incarnationNumber)
+	b.lead(b.incarnationNumber)
 }
 
-// crash ends the process; clean says that it was let go.
+// crash ends the process. clean marks a completed controlled shutdown.
 func (b *broker) crash(clean bool) {
 	if !b.up {
 		return
@@ -78,8 +78,8 @@ func (b *broker) crash(clean bool) {
 		b.w.count("broker crashes")
 	}
 	b.w.note("broker %d ends, clean %v", b.id, clean)
-	life, epoch := b.life, b.epoch
-	// The active controller sees the connection closed, and looks whether anybody listens.
+	incarnation, epoch := b.incarnationNumber, b.epoch
+	// The active controller sees the connection close and probes the listener.
 	for _, id := range b.w.serverIDs {
 		s := b.w.servers[id]
 		if epoch < 0 || !b.w.chance(60) {
@@ -87,7 +87,7 @@ func (b *broker) crash(clean bool) {
 		}
 		r := &request{w: b.w, what: "the loss of a broker's connection", run: func(c *controller.Controller, at controller.At) controller.Result {
 			c.BrokerConnectionLost(at.Now, b.id)
-			if b.life == life {
+			if b.incarnationNumber == incarnation {
 				c.BrokerListenerRefused(b.id)
 			}
 			return controller.Result{}
@@ -99,13 +99,13 @@ func (b *broker) crash(clean bool) {
 		})
 	}
 	b.w.after(b.w.between(50*time.Millisecond, 12*time.Second), func() {
-		if b.life == life {
+		if b.incarnationNumber == incarnation {
 			b.start()
 		}
 	})
 }
 
-// target is the controller to ask: the leader, or anybody.
+// target returns the quorum leader if known, or else any controller.
 func (b *broker) target() int32 {
 	if b.leader >= 0 && b.w.servers[b.leader] != nil {
 		return b.leader
@@ -114,18 +114,18 @@ func (b *broker) target() int32 {
 }
 
 // follow fetches the metadata log, as an observer.
-func (b *broker) follow(life int) {
-	if !b.alive(life) {
+func (b *broker) follow(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
 	to := b.target()
-	next := func(d time.Duration) { b.w.after(d, func() { b.follow(life) }) }
+	next := func(d time.Duration) { b.w.after(d, func() { b.follow(incarnation) }) }
 	lost := func() {
 		b.leader = -1
 		next(b.w.between(20*time.Millisecond, 100*time.Millisecond))
 	}
 	if b.loading != nil {
-		b.fetchSnapshot(life, to, next, lost)
+		b.fetchSnapshot(incarnation, to, next, lost)
 		return
 	}
 	req := kmsg.NewPtrFetchRequest()
@@ -141,7 +141,7 @@ func (b *broker) follow(life int) {
 		b.w.servers[to].fetch(req, answer)
 	}, func(answer any, ok bool) {
 		switch {
-		case !b.alive(life):
+		case !b.alive(incarnation):
 		case !ok:
 			lost()
 		default:
@@ -162,7 +162,7 @@ func (b *broker) fetched(resp *kmsg.FetchResponse, next func(time.Duration), los
 	}
 	switch {
 	case p.ErrorCode != 0 && p.CurrentLeader.LeaderID < 0:
-		lost() // it was the leader, and does not know who is: others do
+		lost() // a former leader that does not know its successor
 	case p.ErrorCode != 0:
 		next(b.w.between(20*time.Millisecond, 100*time.Millisecond))
 	case p.DivergingEpoch.Epoch >= 0:
@@ -185,7 +185,7 @@ func (b *broker) fetched(resp *kmsg.FetchResponse, next func(time.Duration), los
 	}
 }
 
-// learn takes over who leads; false if the answer is of an epoch that is over.
+// learn updates the known leader. It returns false for a stale epoch.
 func (b *broker) learn(leader, epoch int32) bool {
 	switch {
 	case epoch < b.leaderEpoch:
@@ -200,7 +200,7 @@ func (b *broker) learn(leader, epoch int32) bool {
 	return true
 }
 
-// apply lengthens the copy by one batch, which must be the truth's.
+// apply replays one batch, which must match the reference log.
 func (b *broker) apply(one record.Batch) {
 	k := b.w.check
 	if one.BaseOffset() != b.end {
@@ -245,7 +245,7 @@ func (b *broker) apply(one record.Batch) {
 }
 
 // fetchSnapshot fetches the next piece of a snapshot.
-func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), lost func()) {
+func (b *broker) fetchSnapshot(incarnation int, to int32, next func(time.Duration), lost func()) {
 	l := b.loading
 	req := kmsg.NewPtrFetchSnapshotRequest()
 	req.Version, req.ClusterID, req.ReplicaID, req.MaxBytes = 1, new(clusterID), b.id, 1000+b.w.rng.Int32N(10_000)
@@ -262,7 +262,7 @@ func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), los
 	b.w.net.call(b.id, to, callWithin, func(answer func(any)) {
 		b.w.servers[to].fetchSnapshot(req, answer)
 	}, func(answer any, ok bool) {
-		if !b.alive(life) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if !ok {
@@ -288,7 +288,7 @@ func (b *broker) fetchSnapshot(life int, to int32, next func(time.Duration), los
 	})
 }
 
-// load begins anew with a snapshot.
+// load replaces the broker's metadata with a snapshot.
 func (b *broker) load(l *loading) {
 	delta := metadata.NewDelta(metadata.EmptyImage())
 	for one := range split(l.bytes) {
@@ -317,7 +317,7 @@ func (b *broker) load(l *loading) {
 	}
 }
 
-// fencing holds a controller to it that a broker's request is carried out only under its present epoch.
+// fencing returns a check that a request executes only under the current broker epoch.
 func (b *broker) fencing(epoch int64) func(*metadata.Image) error {
 	return func(before *metadata.Image) error {
 		if now, ok := before.Broker(b.id); !ok || now.Epoch != epoch {
@@ -328,13 +328,13 @@ func (b *broker) fencing(epoch int64) func(*metadata.Image) error {
 }
 
 // heartbeat registers, and keeps the registration alive.
-func (b *broker) heartbeat(life int) {
-	if !b.alive(life) {
+func (b *broker) heartbeat(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
-	next := func(d time.Duration) { b.w.after(d, func() { b.heartbeat(life) }) }
+	next := func(d time.Duration) { b.w.after(d, func() { b.heartbeat(incarnation) }) }
 	if b.epoch < 0 {
-		b.register(life, next)
+		b.register(incarnation, next)
 		return
 	}
 	req := kmsg.NewPtrBrokerHeartbeatRequest()
@@ -345,8 +345,8 @@ func (b *broker) heartbeat(life int) {
 	r := &request{w: b.w, what: "a heartbeat", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.Heartbeat(at, req)
 	}}
-	r.send(b.id, b.target(), 4500*time.Millisecond, func(a answer, ok bool) {
-		if !b.alive(life) {
+	r.send(b.id, b.target(), 4500*time.Millisecond, func(a response, ok bool) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if !ok || a.err != nil {
@@ -369,7 +369,7 @@ func (b *broker) heartbeat(life int) {
 	})
 }
 
-func (b *broker) register(life int, next func(time.Duration)) {
+func (b *broker) register(incarnation int, next func(time.Duration)) {
 	req := kmsg.NewPtrBrokerRegistrationRequest()
 	req.Version, req.BrokerID, req.ClusterID, req.IncarnationID, req.PreviousBrokerEpoch = 4, b.id, clusterID, b.incarnation, b.last
 	req.Listeners = []kmsg.BrokerRegistrationRequestListener{{Name: "PLAINTEXT", Host: "broker", Port: uint16(b.id)}}
@@ -389,8 +389,8 @@ func (b *broker) register(life int, next func(time.Duration)) {
 		}
 		return nil
 	}
-	r.send(b.id, b.target(), 3*time.Second, func(a answer, ok bool) {
-		if !b.alive(life) {
+	r.send(b.id, b.target(), 3*time.Second, func(a response, ok bool) {
+		if !b.alive(incarnation) {
 			return
 		}
 		if ok && a.err == nil {
@@ -403,12 +403,12 @@ func (b *broker) register(life int, next func(time.Duration)) {
 	})
 }
 
-// lead plays the leader of partitions: from time to time one wishes for another in-sync set.
-func (b *broker) lead(life int) {
-	if !b.alive(life) {
+// lead acts as a partition leader that periodically requests ISR changes.
+func (b *broker) lead(incarnation int) {
+	if !b.alive(incarnation) {
 		return
 	}
-	b.w.after(b.w.between(100*time.Millisecond, 1500*time.Millisecond), func() { b.lead(life) })
+	b.w.after(b.w.between(100*time.Millisecond, 1500*time.Millisecond), func() { b.lead(incarnation) })
 	if b.epoch < 0 || b.fenced {
 		return
 	}
@@ -482,7 +482,7 @@ func (b *broker) alter() {
 		}
 		return fencing(before)
 	}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {})
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {})
 }
 
 func (b *broker) allocate() {
@@ -491,7 +491,7 @@ func (b *broker) allocate() {
 	r := &request{w: b.w, what: "AllocateProducerIds", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AllocateProducerIDs(at, req)
 	}}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {
 		if !ok || a.err != nil {
 			return
 		}
@@ -504,7 +504,7 @@ func (b *broker) allocate() {
 	})
 }
 
-// assign tells where some replicas are.
+// assign sends AssignReplicasToDirs for some replicas.
 func (b *broker) assign() {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = b.id, b.epoch
@@ -524,5 +524,5 @@ func (b *broker) assign() {
 	r := &request{w: b.w, what: "AssignReplicasToDirs", holds: b.fencing(b.epoch), run: func(c *controller.Controller, at controller.At) controller.Result {
 		return c.AssignReplicasToDirs(at, req)
 	}}
-	r.send(b.id, b.target(), 10*time.Second, func(a answer, ok bool) {})
+	r.send(b.id, b.target(), 10*time.Second, func(a response, ok bool) {})
 }

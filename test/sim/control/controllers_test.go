@@ -64,40 +64,40 @@ type server struct {
 	mem  *vfs.Mem
 	disk *vfs.Fault
 	dir  kafka.UUID // of the disk, as the process has read it
-	// once is the directories of this machine that were voters: one that was removed must not be added again.
+	// once holds this machine's directories that have been voters. A removed one must not be added again.
 	once    map[kafka.UUID]bool
 	emptied bool // the disk is new, and no process has read it
 	manual  bool // the operator removes the wiped voter, and does not wait for the automatic replacement
 	// readyAt is the high watermark at which this replacement of a voter is ready; 0: it is, -1: not known yet.
 	readyAt int64
 
-	// The clock: what it showed at boot, and how many thousandths of a second it takes for each millisecond.
+	// The clock's value at boot and its rate in thousandths.
 	booted time.Duration
 	shown  time.Duration
 	rate   int64
 
-	life      int // of processes
-	up        bool
-	core      *quorum.Core
-	formation *quorum.Formation
-	downloads map[int32]*quorum.Download
-	inbox     []func() error
-	asked     []*quorum.Request
-	writing   func() // a snapshot that is yet to be written
-	running   bool
-	busyUntil time.Duration
-	again     bool          // a run is due at busyUntil
-	wakeAt    time.Duration // when the process wakes by itself
-	lag       time.Duration // how long the disk took in this turn
+	incarnation int // process incarnation
+	up          bool
+	core        *quorum.Core
+	formation   *quorum.Formation
+	downloads   map[int32]*quorum.Download
+	inbox       []func() error
+	asked       []*quorum.Request
+	writing     func() // a snapshot that is yet to be written
+	running     bool
+	busyUntil   time.Duration
+	again       bool          // a run is due at busyUntil
+	wakeAt      time.Duration // when the process wakes by itself
+	lag         time.Duration // how long the disk took in this turn
 
 	// Faults of the disk.
-	crashIn int // changes until the power goes; 0: it does not
-	failIn  int // changes until the disk fails for good; 0: it does not
+	crashIn int // writes until power loss; 0 disables
+	failIn  int // writes until permanent failure; 0 disables
 	dying   bool
 	failing bool
 	slow    time.Duration // how long a sync takes at most
 
-	// What the checker has seen of this life.
+	// Checker state for this incarnation.
 	seen  int64 // end of the committed log that was compared
 	term  int32
 	image *metadata.Image
@@ -107,7 +107,7 @@ func (s *server) clock() time.Time {
 	return epoch.Add(s.shown + time.Duration(int64(s.w.now-s.booted)*s.rate/1000))
 }
 
-// when is the instant at which the clock shows t.
+// when returns the instant at which the clock shows t.
 func (s *server) when(t time.Time) time.Duration {
 	return s.booted + time.Duration((int64(t.Sub(epoch)-s.shown)*1000+s.rate-1)/s.rate)
 }
@@ -163,7 +163,7 @@ func (s *server) start() {
 		return
 	}
 	w := s.w
-	s.life++
+	s.incarnation++
 	s.up, s.dying, s.failing, s.crashIn, s.failIn, s.slow = true, false, false, 0, 0, 0
 	s.booted, s.shown, s.rate = w.now, w.now+w.between(0, 10*time.Second)-5*time.Second, 950+w.rng.Int64N(101)
 	if w.calm {
@@ -192,11 +192,11 @@ func (s *server) boot() error {
 		return s.open()
 	}
 	s.formation = quorum.NewFormation(s.voter, s.w.static)
-	s.askAround(s.life)
+	s.pollVoters(s.incarnation)
 	return nil
 }
 
-// format makes an empty disk a controller's, and reads whose it is.
+// format formats an empty disk and reads its directory ID.
 func (s *server) format() error {
 	s.emptied = false
 	raw, err := vfs.ReadFile(s.disk, idFile)
@@ -240,9 +240,9 @@ func (s *server) formatNoVoter() error {
 	})
 }
 
-// askAround asks the other voters what they know, until the quorum is formed.
-func (s *server) askAround(life int) {
-	if !s.alive(life) || s.formation == nil {
+// pollVoters requests the other voters' state until the quorum is formed.
+func (s *server) pollVoters(incarnation int) {
+	if !s.alive(incarnation) || s.formation == nil {
 		return
 	}
 	for _, id := range s.w.static {
@@ -268,16 +268,16 @@ func (s *server) askAround(life int) {
 			}
 			answer(func() { s.formation.Heard(who, said) })
 		}, func(answer any, ok bool) {
-			if ok && s.alive(life) && s.formation != nil {
+			if ok && s.alive(incarnation) && s.formation != nil {
 				answer.(func())()
 				s.decide()
 			}
 		})
 	}
-	s.w.after(50*time.Millisecond, func() { s.askAround(life) })
+	s.w.after(50*time.Millisecond, func() { s.pollVoters(incarnation) })
 }
 
-// decide follows what the formation has come to.
+// decide acts on the outcome of quorum formation.
 func (s *server) decide() {
 	voters, _, err := s.formation.Decide()
 	var emptied *quorum.EmptiedDiskError
@@ -309,7 +309,7 @@ func (s *server) decide() {
 
 func (s *server) open() error {
 	s.formation = nil
-	life := s.life
+	incarnation := s.incarnation
 	core, err := quorum.OpenCore(quorum.Options{
 		FS: s.disk, Dir: metaDir, Identity: s.identity(),
 		Controller: controller.Options{NodeID: s.id, ClusterID: clusterID, Static: s.w.config, Rand: rand.New(rand.NewPCG(s.w.rng.Uint64(), 1))},
@@ -317,7 +317,7 @@ func (s *server) open() error {
 			BytesBetween: 15_000, MaxInterval: 2 * time.Minute, RetentionBytes: 60_000, DeleteDelay: 5 * time.Second,
 		}},
 		Endpoints: s.voter().Endpoints, Transport: transport{s}, ErrorCode: codes, Now: s.clock, Logger: quiet,
-		Beside: func(work func()) { s.beside(life, work) },
+		Beside: func(work func()) { s.beside(incarnation, work) },
 	})
 	if err != nil {
 		return err
@@ -334,11 +334,11 @@ func (s *server) open() error {
 	return nil
 }
 
-// beside writes a snapshot later, and reports it later still.
-func (s *server) beside(life int, work func()) {
+// beside simulates a background snapshot write with delayed completion.
+func (s *server) beside(incarnation int, work func()) {
 	s.writing = work
 	s.w.after(s.w.between(0, 30*time.Millisecond), func() {
-		if !s.alive(life) {
+		if !s.alive(incarnation) {
 			return
 		}
 		s.writing = nil
@@ -349,16 +349,16 @@ func (s *server) beside(life int, work func()) {
 		}
 		s.w.count("snapshots")
 		s.w.after(s.w.between(0, 30*time.Millisecond), func() {
-			if s.alive(life) {
+			if s.alive(incarnation) {
 				s.post(s.core.SnapshotWritten)
 			}
 		})
 	})
 }
 
-func (s *server) alive(life int) bool { return s.up && s.life == life }
+func (s *server) alive(incarnation int) bool { return s.up && s.incarnation == incarnation }
 
-// post has the process do something when it can, and then take its turn.
+// post queues f for the process's next step.
 func (s *server) post(f func() error) {
 	if s.up && s.core != nil {
 		s.inbox = append(s.inbox, f)
@@ -366,13 +366,13 @@ func (s *server) post(f func() error) {
 	}
 }
 
-// ask brings a request to the controller.
-func (s *server) ask(r *quorum.Request) {
+// submit queues a request for the controller.
+func (s *server) submit(r *quorum.Request) {
 	s.asked = append(s.asked, r)
 	s.run()
 }
 
-// run does what has come in, unless the process stands still.
+// run handles queued work unless the process is paused.
 func (s *server) run() {
 	if s.running || !s.up || s.core == nil || s.w.err != nil {
 		return
@@ -380,9 +380,9 @@ func (s *server) run() {
 	if s.busyUntil > s.w.now {
 		if !s.again {
 			s.again = true
-			life := s.life
+			incarnation := s.incarnation
 			s.w.at(s.busyUntil, func() {
-				if s.alive(life) {
+				if s.alive(incarnation) {
 					s.again = false
 					s.run()
 				}
@@ -390,7 +390,7 @@ func (s *server) run() {
 		}
 		return
 	}
-	// Which of what waits comes first is anybody's guess, as where a process selects among channels.
+	// Randomize the order, as a select statement would.
 	inbox, asked := s.inbox, s.asked
 	s.inbox, s.asked = nil, nil
 	switch {
@@ -423,7 +423,7 @@ func (s *server) run() {
 	s.sleep()
 }
 
-// sleep sees to it that the process wakes when it wants to.
+// sleep schedules the process's next wakeup.
 func (s *server) sleep() {
 	if !s.up || s.core == nil {
 		return
@@ -433,16 +433,16 @@ func (s *server) sleep() {
 		return
 	}
 	s.wakeAt = at
-	life := s.life
+	incarnation := s.incarnation
 	s.w.at(at, func() {
-		if s.alive(life) && s.wakeAt == at {
+		if s.alive(incarnation) && s.wakeAt == at {
 			s.wakeAt = -1
 			s.run()
 		}
 	})
 }
 
-// failed is the end of a process whose disk has failed, or lost its power; anything else must not happen.
+// failed ends a process after an injected disk failure or power loss. Any other error fails the run.
 func (s *server) failed(err error) {
 	s.w.check.ended()
 	switch {
@@ -469,7 +469,7 @@ func (s *server) crash(loss vfs.Loss) {
 	s.end(loss)
 }
 
-// stop ends the process as it wants to be ended.
+// stop shuts the process down cleanly.
 func (s *server) stop() {
 	if !s.up || s.core == nil {
 		return
@@ -483,7 +483,7 @@ func (s *server) stop() {
 	s.end(vfs.LoseNothing)
 }
 
-// close closes the core, which waits for a snapshot that is being written: on one loop that has to be written first.
+// close closes the core. It writes any pending snapshot first, because waiting for it would block the event loop.
 func (s *server) close(cause error) error {
 	s.running = true
 	defer func() { s.running = false }()
@@ -495,32 +495,32 @@ func (s *server) close(cause error) error {
 }
 
 func (s *server) end(loss vfs.Loss) {
-	life, voter := s.life, s.voter()
+	incarnation, voter := s.incarnation, s.voter()
 	s.writing = nil
 	s.up, s.core, s.formation, s.inbox, s.asked = false, nil, nil, nil, nil
 	if loss != vfs.LoseNothing {
 		s.mem = s.mem.CrashClone(loss, s.w.rng.Uint64())
 	}
-	// Who had a connection sees that it is closed, and looks whether anybody listens.
+	// Peers see their connections close and probe the listener.
 	for _, id := range s.w.serverIDs {
 		peer := s.w.servers[id]
 		if peer == s || !s.w.chance(70) {
 			continue
 		}
 		s.w.net.once(s.id, peer.id, func() {
-			if s.life == life && !s.up {
+			if s.incarnation == incarnation && !s.up {
 				peer.post(func() error { return peer.core.VoterGone(voter) })
 			}
 		})
 	}
 	s.w.after(s.w.between(100*time.Millisecond, 8*time.Second), func() {
-		if s.life == life && !s.up {
+		if s.incarnation == incarnation && !s.up {
 			s.start()
 		}
 	})
 }
 
-// transport brings what one server's raft says to others.
+// transport delivers a server's Raft messages.
 type transport struct{ s *server }
 
 func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
@@ -529,9 +529,9 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 	if peer == nil || s.dying {
 		return
 	}
-	from, self, life := s.identity(), s.voter(), s.life
+	from, self, incarnation := s.identity(), s.voter(), s.incarnation
 	report := func(f func()) {
-		if s.alive(life) && s.core != nil {
+		if s.alive(incarnation) && s.core != nil {
 			s.post(func() error { f(); return nil })
 		}
 	}
@@ -557,7 +557,7 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 			continue
 		}
 		sent := s.w.net.send(s.id, to.VoterID, s.lag, func() {
-			if peer.formation != nil && s.alive(life) && s.core != nil {
+			if peer.formation != nil && s.alive(incarnation) && s.core != nil {
 				peer.formation.Heard(from, s.core.Statement(self)) // every request carries the sender's statement
 				peer.decide()
 			}
@@ -573,7 +573,7 @@ func (t transport) Send(to quorum.Voter, messages []*pb.Message) {
 	}
 }
 
-// take takes a message as Mesh does; done hears what became of it.
+// take receives a message as PeerTransport does and passes the outcome to done.
 func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done func(taken bool)) {
 	if done == nil {
 		done = func(bool) {}
@@ -611,18 +611,18 @@ func (s *server) take(from quorum.Identity, self quorum.Voter, raw []byte, done 
 		receive()
 	default:
 		s.downloads[from.NodeID] = d
-		s.fetchPiece(s.life, from.NodeID, d, m, receive, done)
+		s.fetchPiece(s.incarnation, from.NodeID, d, m, receive, done)
 	}
 }
 
 // fetchPiece fetches one piece of a snapshot after another.
-func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool)) {
+func (s *server) fetchPiece(incarnation int, leader int32, d *quorum.Download, m *pb.Message, receive func(), done func(bool)) {
 	req := d.Request(s.identity(), int32(m.GetTerm()))
 	req.MaxBytes = 1000 + s.w.rng.Int32N(8000)
 	s.w.net.call(s.id, leader, callWithin, func(answer func(any)) {
 		s.w.servers[leader].fetchSnapshot(req, answer)
 	}, func(answer any, ok bool) {
-		if !s.alive(life) {
+		if !s.alive(incarnation) {
 			return
 		}
 		if !ok {
@@ -630,7 +630,7 @@ func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Me
 			return
 		}
 		if s.downloads[leader] != d {
-			done(false) // another message began it anew
+			done(false) // another message restarted the download
 			return
 		}
 		whole, err := d.Take(answer.(*kmsg.FetchSnapshotResponse))
@@ -643,7 +643,7 @@ func (s *server) fetchPiece(life int, leader int32, d *quorum.Download, m *pb.Me
 			s.w.count("snapshots fetched by controllers")
 			receive()
 		default:
-			s.fetchPiece(life, leader, d, m, receive, done)
+			s.fetchPiece(incarnation, leader, d, m, receive, done)
 		}
 	})
 }

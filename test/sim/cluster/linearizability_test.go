@@ -1,0 +1,76 @@
+package cluster
+
+import (
+	"fmt"
+
+	"github.com/stelelog/stele/internal/kafka"
+)
+
+// This file checks that partitions are linearizable. Offsets give the only candidate order, and the checker verifies
+// that replicas agree on it (P4, P5). It remains to check real time: an operation that starts after another has
+// completed must be ordered after it.
+
+// advance records that a completed operation wrote or read the log up to v.
+func (p *partitionState) advance(v evidence) {
+	if f := p.frontier; f == nil || v.low > f.high || v.offset > f.offset {
+		p.frontier = &v
+	}
+}
+
+// call is an operation on a partition that has begun.
+type call struct {
+	w      *world
+	p      *partitionState
+	before *evidence // the frontier when the call began, or nil
+}
+
+func (w *world) begin(topic kafka.UUID, partition int) call {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	c := call{w: w, p: w.partition(topic, int32(partition))}
+	if c.p != nil {
+		c.before = c.p.frontier
+	}
+	return c
+}
+
+// produced ends a produce with acks=all, sent to the leader of an epoch.
+func (c call) produced(epoch int32, base int64) {
+	c.after("order: a produce lands behind what was complete before it", epoch, base)
+}
+
+// listed completes a ListOffsets call for the latest offset (KIP-207). A deposed leader may return a stale offset,
+// which the request's epoch reveals.
+func (c call) listed(epoch int32, latest int64) {
+	if c.before != nil && epoch >= c.before.high {
+		c.after("order: a fetch or a listing sees what was complete before it", epoch, latest)
+	}
+}
+
+// fetched completes a fetch. A new leader's high watermark may lag, so it is compared only within one leader epoch.
+func (c call) fetched(epoch int32, highWatermark int64) {
+	if c.before != nil && epoch == c.before.low {
+		c.listed(epoch, highWatermark)
+	}
+}
+
+func (c call) after(rule string, epoch int32, offset int64) {
+	if c.before == nil {
+		return
+	}
+	w, v := c.w, c.before
+	w.coverage.hit(rule)
+	if offset > v.offset {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err := w.decided.follow(); err != nil {
+		w.failLocked(err)
+	}
+	// An epoch that the checker has not replayed may have begun with an unclean election.
+	if epoch > c.p.leaderEpoch || c.p.uncleanBetween(min(v.low, epoch), c.p.leaderEpoch) || w.allLost(c.p, v) {
+		return
+	}
+	w.failLocked(fmt.Errorf("%s breaks %q: offset %d in epoch %d, after offset %d was %s in epoch %d", c.p, rule, offset, epoch, v.offset, v.what, v.low))
+}
