@@ -360,7 +360,7 @@ func (m *Mesh) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
 // peer holds the send queues for one voter.
 type peer struct {
 	transport *Mesh
-	voter     Voter // mesh.mu guards it
+	voter     Voter // guarded by transport.mu
 	messages  *sendQueue
 	snapshots *sendQueue
 }

@@ -714,7 +714,7 @@ func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.Foll
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.log().TruncateTo(to, "the leader's log ends earlier")
 		case core.RangeStartOver:
-			p.m.o.Logger.Info("log end offset is below the leader's log start offset; truncating fully", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
+			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log", "topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
 		case core.RangeUnknown:

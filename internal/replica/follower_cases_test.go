@@ -172,7 +172,7 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 		if pos := p.f.partition("t").Positions(); pos.LogStart != 100 || pos.End != 250 {
 			t.Errorf("the follower: %+v", pos)
 		}
-		if !strings.Contains(p.f.logs.String(), "truncating fully") || !strings.Contains(p.f.logs.String(), "from=30 to=100") {
+		if !strings.Contains(p.f.logs.String(), "resetting the log") || !strings.Contains(p.f.logs.String(), "from=30 to=100") {
 			t.Errorf("not told:\n%s", p.f.logs)
 		}
 	})
