@@ -509,7 +509,7 @@ func (m *machine) onResponse(a offsetResponse, now time.Time) (eff effects) {
 	}
 	switch {
 	case a.unsupported && m.lookup == nil:
-		m.state = fetching
+		m.state, m.rollback = fetching, Epoch{}
 	case a.unsupported:
 		m.lookup.unchecked = true
 		m.decide(now, &eff)

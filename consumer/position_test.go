@@ -45,7 +45,7 @@ func TestValidationByTheTable(t *testing.T) {
 		t.Errorf("an epoch that was looked up in an empty reign: %v", r)
 	}
 	if r, at, _ := validatePosition(Position{1000, epoch(7)}, false, &h, 7, 1000, 950, 5); r != logDiverged || at.Offset != 950 {
-		t.Errorf("an epoch that was looked up, and a cut: %v %v", r, at)
+		t.Errorf("an epoch that was looked up, and a truncation: %v %v", r, at)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestStaleResponsesAreIgnored(t *testing.T) {
 	}
 	m.seek(Position{500, epoch(5)}, now)
 	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.pos.Offset != 500 {
-		t.Errorf("an answer about the old position moved it to %v", m.pos)
+		t.Errorf("a response about the old position moved it to %v", m.pos)
 	}
 	q, _, _ = m.nextRequest(now)
 	if eff := m.onResponse(offsetResponse{number: q.number, epoch: 5, offset: 900}, now); len(eff.events) != 0 || m.state != fetching {

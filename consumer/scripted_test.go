@@ -227,7 +227,7 @@ func (s *scriptedCluster) reply(node int32, req kmsg.Request) kmsg.Response {
 	case *kmsg.FetchRequest:
 		return s.fetch(node, r)
 	}
-	s.t.Errorf("no answer to %T", req)
+	s.t.Errorf("no response to %T", req)
 	return nil
 }
 

@@ -111,9 +111,9 @@ func newLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
 		view.State = "cordoned"
 	}
 	dir.UnknownTags.Each(func(tag uint32, value []byte) {
-		var room wire.DiskSpace
-		if tag == wire.TagDiskSpace && json.Unmarshal(value, &room) == nil {
-			view.DiskSpace = &room
+		var space wire.DiskSpace
+		if tag == wire.TagDiskSpace && json.Unmarshal(value, &space) == nil {
+			view.DiskSpace = &space
 		}
 	})
 	for _, topic := range dir.Topics {

@@ -331,7 +331,7 @@ func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 		}
 	}
 	if b.Rejection() != "" {
-		t.Fatalf("still refused: %q", b.Rejection())
+		t.Fatalf("still rejected: %q", b.Rejection())
 	}
 }
 
@@ -347,7 +347,7 @@ func TestUnservedFeatureIsNamed(t *testing.T) {
 	for !strings.Contains(b.Rejection(), "share.version 2") {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("refused for %q", b.Rejection())
+			t.Fatalf("rejected for %q", b.Rejection())
 		case <-time.After(time.Millisecond):
 		}
 	}
@@ -425,7 +425,7 @@ func TestAFailedDirectoryMustBeNoticed(t *testing.T) {
 		select {
 		case err := <-b.Failed():
 			if !rejected || !strings.Contains(err.Error(), "log.dir.failure.timeout.ms") {
-				t.Errorf("refused %v: %v", rejected, err)
+				t.Errorf("rejected %v: %v", rejected, err)
 			}
 		case <-time.After(2 * time.Second):
 			if rejected {

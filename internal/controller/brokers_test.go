@@ -252,7 +252,7 @@ func TestLostConnectionFencesEarly(t *testing.T) {
 	k.c.BrokerConnectionLost(k.now, 1)
 	k.now = k.now.Add(time.Second)
 	if fenced := k.tick(); len(fenced) > 0 {
-		t.Fatal("fenced without a refusal")
+		t.Fatal("fenced without a rejection")
 	}
 	k.must(k.heartbeat(1, nil))
 	k.c.BrokerListenerRefused(1)

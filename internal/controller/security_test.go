@@ -408,7 +408,7 @@ func TestMutationQuota(t *testing.T) {
 	check := func(what string, refused int, throttle time.Duration, wantRefused int, wantThrottle time.Duration) {
 		t.Helper()
 		if refused != wantRefused || throttle.Round(time.Millisecond) != wantThrottle {
-			t.Errorf("%s: %d refused, throttled for %v; want %d, %v", what, refused, throttle, wantRefused, wantThrottle)
+			t.Errorf("%s: %d rejected, throttled for %v; want %d, %v", what, refused, throttle, wantRefused, wantThrottle)
 		}
 	}
 	refused, throttle := create(at("u", "c", true), 1000, 1)

@@ -176,7 +176,7 @@ func TestT030_T031_markers_until_written(t *testing.T) {
 		mustAddAndEnd(t, tx, "refused", mustInit(t, tx, "refused"), both()[0])
 		<-time.After(10 * time.Second)
 		if got := stateOf(t, tx, "refused"); got != "PrepareCommit" {
-			t.Errorf("refused: %s", got)
+			t.Errorf("rejected: %s", got)
 		}
 	})
 }

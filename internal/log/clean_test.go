@@ -790,7 +790,7 @@ func TestCleanAborts(t *testing.T) {
 				}
 			}
 			if name == "truncation" && x.log.cleanedTo.Load() > 20 {
-				t.Errorf("checkpoint %d above the cut", x.log.cleanedTo.Load())
+				t.Errorf("checkpoint %d above the truncation", x.log.cleanedTo.Load())
 			}
 		})
 	}

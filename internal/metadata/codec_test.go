@@ -174,7 +174,7 @@ func TestM002_random_round_trip(t *testing.T) {
 			t.Fatalf("%+v\nbecame\n%+v (version %d, %v)", rec, got, v, err)
 		}
 		if _, _, err := DecodeRecord(b[:rapid.IntRange(0, len(b)-1).Draw(t, "cut")]); err == nil {
-			t.Fatal("a cut record was accepted")
+			t.Fatal("a truncation record was accepted")
 		}
 	})
 }

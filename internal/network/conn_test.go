@@ -94,7 +94,7 @@ func (c *rawClient) response() (int32, []byte) {
 	c.t.Helper()
 	f, err := wire.ReadFrame(c.r, 64<<20)
 	if err != nil {
-		c.t.Fatalf("reading an answer: %v", err)
+		c.t.Fatalf("reading a response: %v", err)
 	}
 	return int32(binary.BigEndian.Uint32(f.B)), f.B[4:]
 }
@@ -512,7 +512,7 @@ func TestMutingLosesNothing(t *testing.T) {
 	c.send(append(append(frame(metadataRequest(), 1), frame(metadataRequest(), 2)...), frame(metadataRequest(), 3)...))
 	c.wantResponse(1)
 	if late := time.Since(begin); late > mute {
-		t.Errorf("the answer itself was delayed by %v", late)
+		t.Errorf("the response itself was delayed by %v", late)
 	}
 	c.wantResponse(2)
 	c.wantResponse(3)
@@ -657,7 +657,7 @@ func TestFetchFromFiles(t *testing.T) {
 		c := dialRaw(t, addr)
 		ask(c, partition, len(content)-100, 100_000)
 		if _, err := wire.ReadFrame(c.r, 64<<20); err == nil {
-			t.Error("an answer came whole from a file that is too short")
+			t.Error("a response came whole from a file that is too short")
 		}
 	}
 	waitFor(t, "every file to be let go", func() bool { return released.Load() == 10 })

@@ -219,7 +219,7 @@ func FuzzFrames(f *testing.F) {
 		if measured {
 			runtime.ReadMemStats(&after)
 			if made, most := after.TotalAlloc-before.TotalAlloc, uint64(16<<20+500*len(frame)+20*len(response)); made > most {
-				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and an answer of %d", api.Name, v, made, len(frame), len(response))
+				t.Fatalf("%s version %d: %d bytes of memory for a request of %d and a response of %d", api.Name, v, made, len(frame), len(response))
 			}
 		}
 		if n := z.n.server.Stats().Panics; n != 0 {

@@ -274,11 +274,11 @@ func (m *machine) verify() error {
 }
 
 // handle runs requests in order, each seeing the effects of the previous ones, and queues their responses.
-func (m *machine) handle(asked []*Request, now time.Time) error {
+func (m *machine) handle(requests []*Request, now time.Time) error {
 	if mutantStaleProposal {
-		return m.handleTogether(asked, now)
+		return m.handleTogether(requests, now)
 	}
-	for _, r := range asked {
+	for _, r := range requests {
 		result, err := m.compute(r, now)
 		if err := m.park(r, result, err, now); err != nil {
 			return err
@@ -288,12 +288,12 @@ func (m *machine) handle(asked []*Request, now time.Time) error {
 }
 
 // handleTogether is a planted bug: requests that come together do not see each other.
-func (m *machine) handleTogether(asked []*Request, now time.Time) error {
-	results, errs := make([]controller.Result, len(asked)), make([]error, len(asked))
-	for i, r := range asked {
+func (m *machine) handleTogether(requests []*Request, now time.Time) error {
+	results, errs := make([]controller.Result, len(requests)), make([]error, len(asked))
+	for i, r := range requests {
 		results[i], errs[i] = m.compute(r, now)
 	}
-	for i, r := range asked {
+	for i, r := range requests {
 		if err := m.park(r, results[i], errs[i], now); err != nil {
 			return err
 		}

@@ -351,7 +351,7 @@ func TestReplicationResumesAfterLostSnapshotAck(t *testing.T) {
 		lost := tc.network.loseTaken == 0 && len(tc.network.taken) == 0
 		tc.network.mu.Unlock()
 		if !lost {
-			t.Error("no snapshot was sent, or no answer to it was lost: the test shows nothing")
+			t.Error("no snapshot was sent, or no response to it was lost: the test shows nothing")
 		}
 		tc.change("after", "the snapshot")
 		tc.agree()
@@ -556,7 +556,7 @@ func TestReadWaitsForLeadershipConfirmation(t *testing.T) {
 	}
 	step(&pb.Message{Type: pb.MsgHeartbeatResp.Enum(), Term: new(uint64(1)), Context: []byte{0: 1, 7: 0}}) // the first ReadIndex context
 	if !answered(first) || first.reply != "known" || first.err != nil {
-		t.Errorf("a majority follows, and the answer is %v, %v", first.reply, first.err)
+		t.Errorf("a majority follows, and the response is %v, %v", first.reply, first.err)
 	}
 	if answered(second) {
 		t.Error("what was asked before it came answers for a later request")

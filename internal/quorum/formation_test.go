@@ -170,7 +170,7 @@ func TestFormationIgnoresEmptyVoterSet(t *testing.T) {
 		two := testVoter(2)
 		f.Observe(identityOf(two), Statement{Voters: stated, Formed: true, Self: encodeVoters([]Voter{two})})
 		if f.rejected != nil || f.agreed() != nil {
-			t.Errorf("stated %x: refused %v, agreed on %q", stated, f.rejected, members(f.agreed()))
+			t.Errorf("stated %x: rejected %v, agreed on %q", stated, f.rejected, members(f.agreed()))
 		}
 	}
 }

@@ -360,7 +360,7 @@ func (m *PeerTransport) receive(ctx context.Context, req *wire.QuorumPeerRequest
 // peer holds the send queues for one voter.
 type peer struct {
 	transport *PeerTransport
-	voter     Voter // mesh.mu guards it
+	voter     Voter // guarded by PeerTransport.mu
 	messages  *sendQueue
 	snapshots *sendQueue
 }

@@ -327,11 +327,11 @@ func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
 			fault.Clear()
 			// Check now, as a crash would: the next append would overwrite any leftover bytes.
 			if held, err := vfs.ReadFile(p.l.fs, "/data/t-0/00000000000000000000.log"); err != nil || len(held) != (i+1-rejected)*len(stamped(7, 0)) {
-				t.Fatalf("after %d appends, of which %d were refused, the segment has %d bytes: %v", i+1, rejected, len(held), err)
+				t.Fatalf("after %d appends, of which %d were rejected, the segment has %d bytes: %v", i+1, rejected, len(held), err)
 			}
 		}
 		if rejected != 10 {
-			t.Errorf("%d of 30 appends were refused, want 10", rejected)
+			t.Errorf("%d of 30 appends were rejected, want 10", rejected)
 		}
 		settle(2 * time.Second)
 		p.same(t)

@@ -39,7 +39,7 @@ func TestM026_forwarding_failures(t *testing.T) {
 			} {
 				resp := notForwarded(r, row.err)
 				if resp.Message() == nil {
-					t.Fatalf("%s: no answer", name)
+					t.Fatalf("%s: no response", name)
 				}
 				resp.Message().SetVersion(version)
 				read := r.Msg.ResponseKind()

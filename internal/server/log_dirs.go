@@ -40,8 +40,8 @@ func (a *brokerAPI) describeLogDirs(r *network.Request, req *kmsg.DescribeLogDir
 		out.ErrorCode, out.Dir = errorCode(dir.Err), absolute(dir.Path)
 		out.TotalBytes, out.UsableBytes = dir.Total, dir.Usable
 		out.IsCordoned = dir.Cordoned
-		if room := newLogDirRoom(dir); room != nil {
-			if value, err := json.Marshal(room); err == nil {
+		if space := diskSpaceOf(dir); space != nil {
+			if value, err := json.Marshal(space); err == nil {
 				out.UnknownTags.Set(wire.TagDiskSpace, value)
 			}
 		}
@@ -95,8 +95,8 @@ func (a *brokerAPI) alterReplicaLogDirs(r *network.Request, req *kmsg.AlterRepli
 	return resp
 }
 
-// newLogDirRoom is nil when there is nothing to tell.
-func newLogDirRoom(dir replica.LogDirDescription) *wire.DiskSpace {
+// diskSpaceOf returns the disk space report of a directory, or nil if it is not filling up.
+func diskSpaceOf(dir replica.LogDirDescription) *wire.DiskSpace {
 	r := dir.DiskSpace
 	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
 		return nil

@@ -261,7 +261,7 @@ func TestE072_disk_space_policy(t *testing.T) {
 	<-done
 	checker.check("after three rounds", true)
 	reads.end(t, n)
-	t.Logf("%d reads; %d of %d writes in the background were refused; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(history.records))
+	t.Logf("%d reads; %d of %d writes in the background were rejected; %d acknowledged in all", reads.reads.Load(), refused.Load(), tried.Load(), len(history.records))
 
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
 		if _, err := os.Stat(filepath.Join(full, ".stele-reserve")); err == nil {

@@ -146,7 +146,7 @@ func TestM056_voters(t *testing.T) {
 		}
 	}
 	if p := describe().Topics[0].Partitions[0]; len(p.CurrentVoters) != 3 {
-		t.Errorf("refused requests have changed the voters: %+v", p.CurrentVoters)
+		t.Errorf("rejected requests have changed the voters: %+v", p.CurrentVoters)
 	}
 }
 

@@ -115,7 +115,7 @@ func (r *run) agree(t *testing.T) {
 	for i := range got.outcomes {
 		resp := response[*kmsg.ApiVersionsResponse](got, i)
 		if resp == nil {
-			t.Fatalf("no answer to ApiVersions: %+v", got.outcomes[i])
+			t.Fatalf("no response to ApiVersions: %+v", got.outcomes[i])
 		}
 		for _, k := range resp.ApiKeys {
 			ranges[i][k.ApiKey] = [2]int16{k.MinVersion, k.MaxVersion}

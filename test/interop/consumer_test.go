@@ -252,7 +252,7 @@ func TestConsumerPackage(t *testing.T) {
 			p.topic(topic, 1)
 			p.produce(topic, 1, 1000, 100)
 			if first := to("1099"); first != 0 {
-				t.Errorf("in the topic made anew: at %d", first)
+				t.Errorf("in the topic made again: at %d", first)
 			}
 			if len(events) != 1 || events[0].Cause != consumer.CauseTopicRecreated {
 				t.Errorf("events %v", events)

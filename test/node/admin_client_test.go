@@ -67,7 +67,7 @@ func (c *client) create(version int16, validateOnly bool, topics ...topicSpec) m
 	codes := map[string]int16{}
 	for _, t := range resp.Topics {
 		if _, twice := codes[t.Topic]; twice {
-			c.t.Errorf("CreateTopics v%d answers %s twice", version, t.Topic)
+			c.t.Errorf("CreateTopics v%d responses %s twice", version, t.Topic)
 		}
 		codes[t.Topic] = t.ErrorCode
 	}

@@ -58,7 +58,7 @@ func TestB038_produce_after_auto_creation(t *testing.T) {
 	c := shared(t).dial(t)
 	name := c.freshName()
 	if first := c.named(4, true, name).Topics[0].ErrorCode; first != 3 && first != 5 {
-		t.Errorf("the first answer: %d", first)
+		t.Errorf("the first response: %d", first)
 	}
 	if got := c.named(4, false, name+"-not").Topics[0].ErrorCode; got != 3 {
 		t.Errorf("creation not allowed: %d", got)

@@ -109,7 +109,7 @@ func TestM027_a_live_broker_is_unregistered(t *testing.T) {
 	}
 	for deadline := time.Now().Add(testTimeout); !strings.Contains(n.Log(), "broker heartbeat rejected"); {
 		if time.Now().After(deadline) {
-			t.Fatalf("no heartbeat was refused:\n%s", n.Log())
+			t.Fatalf("no heartbeat was rejected:\n%s", n.Log())
 		}
 		<-time.After(20 * time.Millisecond)
 	}

@@ -75,7 +75,7 @@ func (c *client) response(version int16, req kmsg.Request, correlation int32) km
 	c.t.Helper()
 	frame, err := c.frame()
 	if err != nil {
-		c.t.Fatalf("%s v%d: no answer: %v", kmsg.NameForKey(req.Key()), version, err)
+		c.t.Fatalf("%s v%d: no response: %v", kmsg.NameForKey(req.Key()), version, err)
 	}
 	return c.decode(version, req, correlation, frame)
 }
@@ -96,7 +96,7 @@ func (c *client) decode(version int16, req kmsg.Request, correlation int32, fram
 		c.t.Fatalf("%s: %v in %x", name, err, body)
 	}
 	if again := resp.AppendTo(nil); !bytes.Equal(again, body) {
-		c.t.Fatalf("%s: the answer has bytes that its version has not:\n got %x\nwant %x", name, body, again)
+		c.t.Fatalf("%s: the response has bytes that its version has not:\n got %x\nwant %x", name, body, again)
 	}
 	return resp
 }
@@ -249,7 +249,7 @@ func (c *client) rejected(version int16, tp topic, records []byte, want int16) k
 		c.t.Errorf("produce: error %d (%s), base offset %d; want error %d, base offset -1", p.ErrorCode, deref(p.ErrorMessage), p.BaseOffset, want)
 	}
 	if after := c.offset(4, tp, 0, -1, -1).Offset; after != before {
-		c.t.Errorf("a refused batch moved the end from %d to %d", before, after)
+		c.t.Errorf("a rejected batch moved the end from %d to %d", before, after)
 	}
 	return p
 }
@@ -293,7 +293,7 @@ func (c *client) fetchAll(version int16, req *kmsg.FetchRequest) *kmsg.FetchResp
 	correlation := c.send(version, req)
 	frame, err := c.frame()
 	if err != nil {
-		c.t.Fatalf("Fetch v%d: no answer: %v", version, err)
+		c.t.Fatalf("Fetch v%d: no response: %v", version, err)
 	}
 	if err := checkFetchResponse(version, frame[4:]); err != nil {
 		c.t.Fatalf("Fetch v%d: %v", version, err)

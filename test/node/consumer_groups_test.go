@@ -201,7 +201,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 			}
 			resp, err := req.RequestWith(ctx, cl.Broker(int(found.Coordinators[0].NodeID)))
 			if ctx.Err() != nil {
-				t.Fatalf("no answer: %v, before: %s", err, last)
+				t.Fatalf("no response: %v, before: %s", err, last)
 			}
 			last = fmt.Sprintf("node %d: %v, %+v", found.Coordinators[0].NodeID, err, resp)
 			if err == nil && !slices.Contains([]int16{14, 15, 16}, resp.ErrorCode) {

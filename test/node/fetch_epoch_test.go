@@ -128,7 +128,7 @@ func TestE026_divergence_in_a_session(t *testing.T) {
 	s.next(0, where)
 	for range 2 {
 		if resp := s.next(0); len(resp.Topics) != 0 {
-			t.Errorf("nothing changed, but the answer has %+v", resp.Topics)
+			t.Errorf("nothing changed, but the response has %+v", resp.Topics)
 		}
 	}
 }

@@ -273,7 +273,7 @@ func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 		}
 	}
 	if end := c.offset(4, tp, 0, -1, -1).Offset; end != 0 {
-		t.Errorf("the refused partition ends at %d", end)
+		t.Errorf("the rejected partition ends at %d", end)
 	}
 }
 

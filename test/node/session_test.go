@@ -74,7 +74,7 @@ func TestB042_idle_session(t *testing.T) {
 	}
 	s := c.session(13, positions...)
 	if got := len(s.first.Topics[0].Partitions); got != 50 {
-		t.Errorf("the first answer lists %d partitions, want 50", got)
+		t.Errorf("the first response lists %d partitions, want 50", got)
 	}
 	for range 3 {
 		before := time.Now()
@@ -217,7 +217,7 @@ func TestSession_deleted_topic(t *testing.T) {
 				return topic.Partitions[0].ErrorCode
 			}
 		}
-		t.Fatalf("the topic is not in the answer: %+v", resp.Topics)
+		t.Fatalf("the topic is not in the response: %+v", resp.Topics)
 		return -1
 	}
 	c.deleteTopic(gone)

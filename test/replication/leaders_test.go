@@ -145,7 +145,7 @@ func TestE054_unclean_election(t *testing.T) {
 	c.led("t", 2, 1, 2)
 	c.equal("t", 95, 1, 2)
 	if lines := c.brokers[1].Lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
-		t.Errorf("the cut is told %d times:\n%s", len(lines), c.brokers[1].Log())
+		t.Errorf("the truncation is told %d times:\n%s", len(lines), c.brokers[1].Log())
 	}
 	if n := c.brokers[1].metric(`stele_truncated_offsets_total{part="committed"}`) + c.brokers[1].metric(`stele_truncated_offsets_total{part="uncommitted"}`); !strings.Contains(n, "30") {
 		t.Errorf("offsets that were cut: %s", n)

@@ -43,7 +43,7 @@ func leaderState(t testing.TB, leaderEpoch int32, minISR int, end int64, replica
 	t.Helper()
 	s := NewState(1, "t", 0, minISR)
 	if _, ok := s.BecomeLeader(LeaderAndISR{Leader: 1, LeaderEpoch: leaderEpoch, Replicas: replicas, ISR: replicas}, end, t0); !ok {
-		t.Fatal("leadership refused")
+		t.Fatal("leadership rejected")
 	}
 	return s
 }
@@ -396,7 +396,7 @@ func TestE067_high_watermark_table(t *testing.T) {
 	adopt(t, s, shrink)
 	step("2 stops, ISR 1, produce 5 with acks=1", 10)
 	if kind(s.CheckAppendAll()) != "19" {
-		t.Error("acks=all is not refused under min ISR")
+		t.Error("acks=all is not rejected under min ISR")
 	}
 
 	now = now.Add(time.Second)
@@ -436,7 +436,7 @@ func TestSoleMemberAdvancesAtOnce(t *testing.T) {
 		t.Errorf("high watermark %d %v", hw, ok)
 	}
 	if s.CheckAppendAll() != nil {
-		t.Error("acks=all refused")
+		t.Error("acks=all rejected")
 	}
 }
 
@@ -779,7 +779,7 @@ func TestSkippedEpochResetsFollowerProgress(t *testing.T) {
 		// Broker 3 left the ISR, so only broker 2 limits the high watermark.
 		next := LeaderAndISR{Leader: 1, LeaderEpoch: c.epoch, PartitionEpoch: 3, Replicas: replicas, ISR: []int32{1, 2}}
 		if _, ok := s.BecomeLeader(next, 120, t0); !ok {
-			t.Fatal("leadership refused")
+			t.Fatal("leadership rejected")
 		}
 		if hw, _ := s.NextHighWatermark(100, 120, t0.Add(2*lag), lag, allAlive); hw != c.want {
 			t.Errorf("epoch 5 then %d: high watermark %d, want %d", c.epoch, hw, c.want)

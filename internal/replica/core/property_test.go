@@ -148,7 +148,7 @@ func TestHighWatermarkAndISRMatchModel(t *testing.T) {
 					}
 					adopt(t, s, sent)
 				} else if s.AlterPartitionDone(sent, AlterRejected, LeaderAndISR{}) != AlterDropped {
-					t.Fatal("refusal not taken")
+					t.Fatal("rejection not taken")
 				}
 				m.joining, m.leaving = -1, false
 			},
